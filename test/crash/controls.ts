@@ -44,6 +44,16 @@ export const CONTROLS: readonly Control[] = [
     args: crash('--policy', 'fsync'),
   },
   {
+    name: 'a rewritten segment is not synced',
+    edits: [{ file: 'src/file-log/rewriting/rewriter.js', from: 'await file.sync();', to: '' }],
+    args: crash('--workload', 'erase', '--policy', 'always'),
+  },
+  {
+    name: 'a tail truncation does not lower compactedIndex',
+    edits: [{ file: 'src/segments/writing/segment-store.js', from: 'await this.#lowerCompactedIndex(index);', to: '' }],
+    args: crash('--workload', 'erase', '--policy', 'always'),
+  },
+  {
     name: 'the active segment is opened without O_DSYNC',
     edits: [{ file: 'src/segments/writing/segment-writer.js', from: "'write', { dsync })", to: "'write')" }],
     args: crash('--policy', 'always'),

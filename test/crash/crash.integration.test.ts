@@ -18,6 +18,11 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
     expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(1000)
   })
 
+  it('erases deleted entries and no others after a power loss or kill', async () => {
+    const args = ['--only', 'crash', '--workload', 'erase', '--policy', 'never', '--states', '1000', '--threads', '1']
+    expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(1000)
+  })
+
   it('keeps acknowledged entries after an I/O error, close() or abort at any operation', async () => {
     expect(await runSimulation('fault points tried', 'main.js', '--only', 'fault', '--stride', '24')).toBeGreaterThan(
       500,

@@ -187,6 +187,11 @@ const ACTIONS: readonly Action[] = [
   harness => harness.transaction(2),
   harness => harness.keyedBatch(2, 'main'),
   harness => harness.rotate(),
+  async harness => {
+    harness.keyedBatch(1, undefined, 0)
+    await harness.settle()
+    harness.compact()
+  },
   harness => harness.truncateAfter(harness.last - harness.random.below(Math.min(3, harness.last - harness.first + 2))),
   harness =>
     harness.truncateBefore(harness.first + harness.random.below(Math.min(4, harness.last - harness.first + 2))),

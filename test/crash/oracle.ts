@@ -13,6 +13,30 @@ export interface ModelEntry {
   readonly firstVersion?: number | undefined
   /** What the append passes. Without it, the log adds `firstVersion` after a deletion of the key. */
   readonly deletes?: 'earlier' | 'key' | undefined
+  /** The entry is a stub. The model keeps its content, because a power loss can undo an unfinished compaction. */
+  readonly erased?: true
+}
+
+/** Whether the key index lists the entry. A stub keeps its key only if it was a deletion. */
+export function isIndexed({ key, erased, firstVersion }: ModelEntry): boolean {
+  return key !== undefined && (!erased || firstVersion !== undefined)
+}
+
+/** The entries that a later deletion, at index `upTo` or below, hides. A compaction up to there must erase them. */
+export function deletedEntries(entries: readonly ModelEntry[], upTo = Infinity): ModelEntry[] {
+  const firstVersions = new Map<string | undefined, number>()
+  return entries.toReversed().filter(({ index, key, version, firstVersion = 0 }) => {
+    const first = firstVersions.get(key) ?? 0
+    if (index <= upTo && firstVersion > first) firstVersions.set(key, firstVersion)
+    return version !== UNKNOWN_VERSION && version! < first
+  })
+}
+
+/** The indexes that may be stubs. An entry of unknown version may be a deletion, which the log adds by itself. */
+export function erasableIndexes({ entries, orphans = [] }: LogState): Set<number> {
+  const lastUnknown = new Map(entries.filter(({ version }) => version === UNKNOWN_VERSION).map(e => [e.key, e.index]))
+  const others = entries.filter(({ erased, key, index }) => erased || index < (lastUnknown.get(key) ?? 0))
+  return new Set([...orphans, ...[...deletedEntries(entries), ...others].map(({ index }) => index)])
 }
 
 /** The lowest version of a key that these entries do not delete. */
@@ -38,6 +62,8 @@ export interface LogState {
   readonly entries: readonly ModelEntry[]
   /** Oldest first. The history is needed because truncateAfter() rolls sequences back. */
   readonly producers?: readonly ProducerUpdate[]
+  /** Entries whose deletion was truncated. They are live again, unless a compaction erased them first. */
+  readonly orphans?: readonly number[]
 }
 
 /** An atomic change to the log. */
@@ -90,6 +116,8 @@ export class Oracle {
   /** After a tail truncation, a checkpoint may validly point past the end of the log. */
   #hasTailTruncation = false
   #backups = new Map<string, Backup>()
+  /** The entries that a completed compaction has erased. Shared between copies, and replaced on write. */
+  #erased: ReadonlySet<string> = new Set()
 
   constructor(state: LogState, headMayAdvance = false) {
     this.#states = [state]
@@ -113,6 +141,20 @@ export class Oracle {
   /** Pins the contents of a backup: later checks must find the same. */
   foundBackup(path: string, state: LogState): void {
     this.#backups.set(path, { ...this.#backups.get(path)!, state })
+  }
+
+  /** Records that compact() has resolved. No crash may bring the entries back. */
+  compacted(compactedIndex: number): void {
+    this.#erased = new Set([...this.#erased, ...deletedEntries(this.current.entries, compactedIndex).map(identity)])
+  }
+
+  /** Learns from an idle log which orphans are stubs, because the next versions of their keys depend on that. */
+  resolveOrphans(found: LogState): void {
+    const { orphans: _, ...state } = this.current
+    new Oracle(this.current, this.headMayAdvance).recover(found)
+    const isStub = ({ index }: ModelEntry) => found.entries[index - found.firstIndex]?.erased
+    const entries = state.entries.map(entry => (isStub(entry) ? { ...entry, erased: true as const } : entry))
+    this.#states[this.accepted] = { ...state, entries }
   }
 
   checkpointRequested(index: number): void {
@@ -144,7 +186,7 @@ export class Oracle {
    * deletes the earlier versions of its key, and with 0 also itself.
    */
   withVersions(entries: readonly ModelEntry[], keptBy?: (position: number) => number | undefined): ModelEntry[] {
-    const newest = new Map(this.current.entries.map(entry => [entry.key, entry]))
+    const newest = new Map(this.current.entries.filter(isIndexed).map(entry => [entry.key, entry]))
     return entries.map((entry, i) => {
       if (entry.key === undefined) return entry
       if (this.headMayAdvance) return { ...entry, version: UNKNOWN_VERSION }
@@ -247,6 +289,7 @@ export class Oracle {
     copy.#checkpoint = this.#checkpoint
     copy.#hasTailTruncation = this.#hasTailTruncation
     copy.#known = this.#known
+    copy.#erased = this.#erased
     copy.#isKnownShared = this.#isKnownShared = true
     copy.#backups = new Map(this.#backups)
     copy.#states = this.#states.slice()
@@ -259,10 +302,15 @@ export class Oracle {
   recover(found: LogState): void {
     const allowed = this.#states.slice(this.#committed)
     const isAllowed = (state: LogState) =>
-      isSame(this.headMayAdvance ? advanceHead(state, found.firstIndex) : state, found)
+      isSame(this.headMayAdvance ? advanceHead(state, found.firstIndex) : state, found) && !hasWrongStub(state, found)
     const match = allowed.find(state => isAllowed(state) && describeProducers(state) === describeProducers(found))
     if (match === undefined) throw new Violation(explain(found, allowed))
-    this.#states = [{ ...found, producers: match.producers ?? [] }]
+    const revived = found.entries.find(entry => !entry.erased && this.#erased.has(identity(entry)))
+    if (revived !== undefined) throw new Violation(`entry ${revived.index} is readable after compact() erased it`)
+    const entries = found.entries.map(entry =>
+      entry.erased ? { ...match.entries[entry.index - match.firstIndex]!, erased: true as const } : entry,
+    )
+    this.#states = [{ firstIndex: found.firstIndex, entries, producers: match.producers ?? [] }]
     this.#changeByEntry.clear()
     this.#durable = this.#committed = 0
   }
@@ -277,6 +325,16 @@ function fingerprint({ index, data }: Pick<ModelEntry, 'index' | 'data'>): strin
   return `${index} ${data.length} ${data.slice(0, 12)}`
 }
 
+function identity(entry: ModelEntry): string {
+  return `${fingerprint(entry)} ${entry.timestamp} ${entry.key}`
+}
+
+function hasWrongStub(state: LogState, found: LogState): boolean {
+  const stubs = found.entries.filter(({ erased }) => erased)
+  const erasable = stubs.length > 0 ? erasableIndexes(state) : undefined
+  return stubs.some(({ index }) => !erasable!.has(index))
+}
+
 function advanceHead(state: LogState, firstIndex: number): LogState {
   if (firstIndex <= state.firstIndex || firstIndex > nextIndexAfter(state)) return state
   return { firstIndex, entries: state.entries.slice(firstIndex - state.firstIndex) }
@@ -287,7 +345,7 @@ function apply(state: LogState, change: Change): LogState {
   switch (change.kind) {
     case 'append': {
       const updates = change.producer ? [{ ...change.producer, index: change.entries.at(-1)!.index }] : []
-      return { firstIndex, entries: [...entries, ...change.entries], producers: [...producers, ...updates] }
+      return { ...state, entries: [...entries, ...change.entries], producers: [...producers, ...updates] }
     }
     case 'emptyBatch': {
       const update = { id: change.id, sequence: change.sequence, index: nextIndexAfter(state) - 1, isEmpty: true }
@@ -295,16 +353,20 @@ function apply(state: LogState, change: Change): LogState {
     }
     case 'deleteProducer':
       return { ...state, producers: [...producers, { id: change.id, index: nextIndexAfter(state) - 1 }] }
-    case 'truncateAfter':
+    case 'truncateAfter': {
       if (change.index === firstIndex + entries.length - 1) return state
+      const kept = entries.slice(0, change.index - firstIndex + 1)
+      const stillErasable = erasableIndexes({ firstIndex, entries: kept })
       return {
         firstIndex,
-        entries: entries.slice(0, change.index - firstIndex + 1),
+        entries: kept,
         producers: producers.filter(({ index }) => index <= change.index),
+        orphans: [...erasableIndexes(state)].filter(index => index <= change.index && !stillErasable.has(index)),
       }
+    }
     case 'truncateBefore':
       if (change.index <= firstIndex) return state
-      return { firstIndex: change.index, entries: entries.slice(change.index - firstIndex), producers }
+      return { ...state, firstIndex: change.index, entries: entries.slice(change.index - firstIndex) }
     case 'reset':
       return { firstIndex: change.nextIndex, entries: [] }
   }
@@ -327,10 +389,16 @@ const FIELDS = [
   'firstVersion',
 ] as const
 
-function difference(a: ModelEntry, b: ModelEntry): keyof ModelEntry | undefined {
-  return a === b
-    ? undefined
-    : FIELDS.find(field => a[field] !== b[field] && !(/version/i.test(field) && a.version === UNKNOWN_VERSION))
+/** What a stub keeps. That of a deletion also keeps its key and versions. */
+const STUB_FIELDS = ['index', 'term', 'timestamp', 'transactionId', 'firstVersion'] as const
+
+function difference(expected: ModelEntry, found: ModelEntry): keyof ModelEntry | undefined {
+  if (expected === found) return undefined
+  const stubFields = found.firstVersion === undefined ? STUB_FIELDS : ([...STUB_FIELDS, 'key', 'version'] as const)
+  const fields: readonly (keyof ModelEntry)[] = found.erased ? stubFields : FIELDS
+  return fields.find(
+    field => expected[field] !== found[field] && !(/version/i.test(field) && expected.version === UNKNOWN_VERSION),
+  )
 }
 
 function explain(found: LogState, allowed: readonly LogState[]): string {
@@ -362,7 +430,7 @@ function firstDifference(found: LogState, state: LogState): string {
     if (field !== undefined)
       return ` (${field} of ${entry.index}: found ${show(other[field])}, not ${show(entry[field])})`
   }
-  return ''
+  return hasWrongStub(state, found) ? ' (an entry is erased without a deletion)' : ''
 }
 
 function show(value: unknown): string {

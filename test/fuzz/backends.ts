@@ -44,7 +44,7 @@ export function jetStreamBackend(root: string, connection: NatsConnection): Back
   const name = `fuzz-${randomUUID()}`
   return {
     scratch: root,
-    unsupported: ['rotate', 'getSync', 'truncateAfter', 'reset'],
+    unsupported: ['rotate', 'getSync', 'compact', 'erase', 'truncateAfter', 'reset'],
     open: ({ highWaterMark }) =>
       openJetStreamWal(connection, name, { encoding, durability: 'disk', highWaterMark: highWaterMark! }),
     follow: () => followJetStreamWal(connection, name, { encoding }),

@@ -2,7 +2,10 @@ import assert from 'node:assert/strict'
 import type { Entry, WalReader } from '../../src/core/types.js'
 import {
   type Change,
+  deletedEntries,
+  erasableIndexes,
   firstVersionOf,
+  isIndexed,
   isSame,
   type LogState,
   type ModelEntry,
@@ -28,6 +31,9 @@ interface Lifetime {
 export class Model {
   readonly oracle: Oracle
   readonly #lifetimes = new Map<string, Lifetime>()
+  /** The indexes at which a read may have met a stub. */
+  readonly #erasable = new Set<number>()
+  #runningCompactions = 0
   #ticks = 0
   #pendingTruncations = 0
   #lastTruncationAt = 0
@@ -35,6 +41,7 @@ export class Model {
   constructor(state: LogState, headMayAdvance: boolean) {
     this.oracle = new Oracle(state, headMayAdvance)
     this.register(state.entries)
+    for (const { index, erased } of state.entries) if (erased) this.#erasable.add(index)
   }
 
   get firstIndex(): number {
@@ -47,6 +54,11 @@ export class Model {
 
   get entries(): readonly ModelEntry[] {
     return this.oracle.current.entries
+  }
+
+  /** The entries that the key index lists under a key. */
+  entriesOf(key: string): ModelEntry[] {
+    return this.entries.filter(entry => entry.key === key && isIndexed(entry))
   }
 
   /** A logical clock that advances with each call. */
@@ -73,6 +85,7 @@ export class Model {
     if (change.kind === 'deleteProducer' || change.kind === 'emptyBatch') return number
     if (change.kind === 'append') {
       this.register(change.entries)
+      if (this.#runningCompactions > 0) this.#allowErasure()
       return number
     }
     const removed = before.filter(entry => !this.entries.includes(entry)).map(entry => this.lifetime(entry))
@@ -90,6 +103,44 @@ export class Model {
       this.#lastTruncationAt = this.now()
     })
     return number
+  }
+
+  /** Records a compaction from its call on. Reads that start after it has resolved must not return what it erased. */
+  async compact(call: () => Promise<{ compactedIndex: number }>): Promise<number> {
+    this.#runningCompactions++
+    this.#allowErasure()
+    const { compactedIndex } = await call().finally(() => this.#runningCompactions--)
+    this.oracle.compacted(compactedIndex)
+    for (const lifetime of deletedEntries(this.entries, compactedIndex).map(entry => this.lifetime(entry)))
+      lifetime.removedAt = Math.min(lifetime.removedAt, this.now())
+    return compactedIndex
+  }
+
+  #allowErasure(): void {
+    for (const index of erasableIndexes(this.oracle.current)) this.#erasable.add(index)
+  }
+
+  mayBeErased(index: number): boolean {
+    return this.#erasable.has(index)
+  }
+
+  /** Checks that a reader that expected `from` may continue at `to`. */
+  checkSkipped(from: number, to: number): void {
+    assert(to >= from, `a reader went back from ${from} to ${to}`)
+    for (let index = from; index < to; index++) assert(this.mayBeErased(index), `a reader skipped entry ${index}`)
+  }
+
+  /** Whether a key may have lost entries to a deletion that was truncated afterward. Its reads then fail or start late. */
+  hasErasedOrphans(key: string): boolean {
+    const deleted = new Set(deletedEntries(this.entries))
+    return this.entries.some(entry => entry.key === key && this.mayBeErased(entry.index) && !deleted.has(entry))
+  }
+
+  /** The payloads of all deleted, truncated and rejected entries. */
+  get deadPayloads(): string[] {
+    const deleted = new Set(deletedEntries(this.entries))
+    const live = new Set(this.entries.filter(entry => !deleted.has(entry)).map(({ data }) => data))
+    return Array.from(this.#lifetimes.values(), ({ entry }) => entry.data).filter(data => !live.has(data))
   }
 
   /** Whether entries may have been removed at some point after `time`. */
@@ -118,6 +169,7 @@ export class Model {
     await this.checkLog(wal)
     const { entries } = await readState(wal)
     const kept = entries.filter(entry => {
+      if (entry.erased) return false
       const { key, version = Infinity } = entry
       const first = firstVersionOf(entries, key)
       return version >= first || entry === entries.findLast(other => other.key === key && other.firstVersion === first)

@@ -1,19 +1,31 @@
 import assert from 'node:assert/strict'
 import { randomUUID } from 'node:crypto'
+import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Writable } from 'node:stream'
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises'
+import { gunzipSync } from 'node:zlib'
 import { lastValueFrom, toArray } from 'rxjs'
 import { copyWal } from '../../src/admin/index.js'
 import { resize } from '../../src/core/tuning.js'
-import { type Entry, openWal, text, type Wal, WalError, type WalOptions, type WalReader } from '../../src/index.js'
+import {
+  type CompactOptions,
+  type Entry,
+  openWal,
+  text,
+  type Wal,
+  WalError,
+  type WalOptions,
+  type WalReader,
+} from '../../src/index.js'
 import { observe } from '../../src/streams/rxjs/index.js'
 import { openMemoryWal, type SimulatedFileSystem } from '../../src/testing/index.js'
 import { type Change, firstVersionOf, type LogState, type ModelEntry } from '../crash/oracle.js'
 import { KEYS, readState } from '../crash/read-state.js'
 import { Violation } from '../crash/violation.js'
+import { isGzip } from '../helpers/compressed.js'
 import { SMALL } from '../helpers/tuning.js'
-import { buildPayload, payloadLength } from './data.js'
+import { buildPayload, payloadLength, payloadName } from './data.js'
 import type { LedgerRecord } from './ledger.js'
 import { Model } from './model.js'
 import type { Op, Program, Step } from './program.js'
@@ -102,6 +114,8 @@ class Runner {
   #follower: WalReader<string> | undefined
   /** Set from the call of truncateAfter() or reset() until it settles. */
   #isTruncating = false
+  /** The entries of the chunk that a stream is writing. The log can have them a moment before the model does. */
+  #streamed: readonly ModelEntry[] = []
   #changes = 0
   #payloads = 0
   #failed = false
@@ -143,6 +157,7 @@ class Runner {
         if (this.#failed) return
         if (this.#backend.unsupported?.includes(step.op)) continue
         if (this.#isTruncating && WRITES.includes(step.op) && !(await this.#passBarrier(step.a))) continue
+        if (WRITES.includes(step.op) && this.#hasOrphans && !(await this.#resolveOrphans())) continue
         const { firstIndex, committedIndex, lastIndex, durableIndex, status } = this.#wal
         assert(
           durableIndex <= committedIndex && committedIndex <= lastIndex && firstIndex <= lastIndex + 1,
@@ -237,6 +252,13 @@ class Runner {
         })
       case 'rotate':
         return this.#track(() => wal.rotate())
+      case 'compact':
+        // Without `upTo`, it waits for consumers and the shipper.
+        return this.#trackRead(() =>
+          this.#compact({ upTo: a % 3 === 0 ? undefined : Math.max(0, lastIndex - (a % 4)), compress: b % 4 === 0 }),
+        )
+      case 'erase':
+        return this.#erase()
       case 'reopen':
         return this.#reopen()
       case 'diskFull':
@@ -281,6 +303,17 @@ class Runner {
     // The barrier ends a few microtasks before its promise settles.
     if (wal.writableNeedDrain) this.#expectRejection(writes[a % writes.length]!(), 'WAL_BACKPRESSURE')
     return this.#until(() => !this.#isTruncating)
+  }
+
+  get #hasOrphans(): boolean {
+    return this.#model.oracle.current.orphans?.some(index => this.#model.mayBeErased(index)) ?? false
+  }
+
+  /** Resolves with false if the log stops. */
+  async #resolveOrphans(): Promise<boolean> {
+    if (!(await this.#settle())) return false
+    this.#model.oracle.resolveOrphans(await readState(this.#wal))
+    return true
   }
 
   #fail(error: unknown): void {
@@ -521,9 +554,9 @@ class Runner {
     const update = model.oracle.lastUpdate(id)
     const isDuplicate = op === 'duplicate'
     if (isDuplicate ? update?.sequence === undefined : model.oracle.headMayAdvance || !this.#program.usesKeys) return
-    const competitor = model.entries.findLast(entry =>
-      isDuplicate ? entry.index === update!.index : entry.key === key,
-    )
+    const competitor = isDuplicate
+      ? model.entries.find(({ index }) => index === update!.index)
+      : model.entriesOf(key).at(-1)
     const actual = competitor?.version ?? 0
     const expectedVersion = isDuplicate ? undefined : actual === 0 ? 1 : b % actual
     const sequence = BigInt(update?.sequence ?? 0) + (isDuplicate ? 0n : 1n)
@@ -597,12 +630,15 @@ class Runner {
   #deletionCheck(key: string | undefined): () => boolean {
     const [model, { committedIndex }] = [this.#model, this.#wal]
     return () =>
-      model.entries.some(entry => entry.key === key && entry.firstVersion !== undefined && entry.index > committedIndex)
+      [...model.entries, ...this.#streamed].some(
+        entry => entry.key === key && entry.firstVersion !== undefined && entry.index > committedIndex,
+      )
   }
 
   #readKey(op: 'readKey' | 'version', key: string, b: number): void {
     const [wal, model] = [this.#wal, this.#model]
-    const committed = () => model.entries.filter(entry => entry.key === key && entry.index <= wal.committedIndex)
+    if (model.hasErasedOrphans(key)) return
+    const committed = () => model.entriesOf(key).filter(entry => entry.index <= wal.committedIndex)
     const before = committed()
     const firstVersion = firstVersionOf(before, key)
     const live = before.filter(({ version }) => (version || Infinity) >= firstVersion)
@@ -760,9 +796,11 @@ class Runner {
     const lastIndex = this.#model.lastIndex + entries.length
     this.#backend.record?.({ id, change })
     this.#model.register(entries)
+    this.#streamed = entries
     let written = false
     stream.write(chunk, () => (written = true))
     if (!(await this.#until(() => written))) stream.destroy()
+    this.#streamed = []
     if (this.#wal.lastIndex === lastIndex || this.#wal.status === 'failed') this.#model.apply(change)
     else {
       assert(stream.destroyed, `the stream dropped entry ${lastIndex}`)
@@ -788,7 +826,10 @@ class Runner {
       return
     }
     const call = async () => {
-      this.#isTruncating = true
+      // An index that is out of range already is rejected without a barrier.
+      this.#isTruncating =
+        wal.status === 'open' && (kind === 'reset' || (index >= wal.firstIndex - 1 && index <= lastIndex))
+      if (!this.#isTruncating) return wal[kind](index)
       await wal[kind](index).finally(() => (this.#isTruncating = false))
     }
     if (kind === 'truncateAfter' && (index > lastIndex || index < Math.max(firstIndex, wal.firstIndex) - 1))
@@ -816,7 +857,11 @@ class Runner {
     const expect = (indexes: number[], read: () => AsyncIterable<Entry<string>> | Promise<Entry<string>[]>) =>
       this.#trackRead(async since => {
         const found: number[] = []
-        for await (const entry of await read()) {
+        const entries = await Promise.resolve(read()).catch(error => {
+          if (!hasCode(error, 'WAL_ERASED') || op === 'getRange' || !model.mayBeErased(error.index)) throw error
+        })
+        if (entries === undefined) return
+        for await (const entry of entries) {
           model.checkEntry(entry, since)
           found.push(entry.index)
         }
@@ -824,7 +869,7 @@ class Runner {
         const highest = model.truncatedSince(since) ? Math.max(0, ...found) : Infinity
         assert.deepEqual(
           found,
-          indexes.filter(index => index <= highest),
+          indexes.filter(index => index <= highest && (found.includes(index) || !model.mayBeErased(index))),
         )
       })
 
@@ -852,6 +897,7 @@ class Runner {
     const [wal, model] = [this.#wal, this.#model]
     const isUnread = (entry: ModelEntry): boolean =>
       entry.index >= Math.max(tail.nextIndex, wal.firstIndex) &&
+      !model.mayBeErased(entry.index) &&
       (key === undefined || (entry.key === key && (entry.version || Infinity) >= firstVersionOf(model.entries, key)))
     const [isOvertaken, isReadError] = [this.#deletionCheck(key), this.#readErrors()]
     const tail = { nextIndex: from, expected: () => model.entries.find(isUnread) }
@@ -860,7 +906,7 @@ class Runner {
       const openedAt = model.now()
       let since = openedAt
       for await (const item of items) {
-        if (key === undefined) assert.equal(item.index, tail.nextIndex)
+        if (key === undefined) model.checkSkipped(tail.nextIndex, item.index)
         else if (model.lifetime(item).removedAt === Infinity && !this.#isTruncating) {
           assert.equal(item.key, key)
           assert(
@@ -892,12 +938,12 @@ class Runner {
 
   /** Waits for all pending calls, then checks the log, its live readers, its follower and its archive. */
   async #compare(): Promise<void> {
-    if (!(await this.#settle())) return
+    if (!(await (this.#hasOrphans ? this.#resolveOrphans() : this.#settle()))) return
     const [wal, model, follower] = [this.#wal, this.#model, this.#follower]
     await model.checkLog(wal)
     if (this.#program.deletesKeys && !model.oracle.headMayAdvance) {
       const live = model.entries.find(
-        ({ key, version }) => key === undefined || version! >= firstVersionOf(model.entries, key),
+        ({ key, version, erased }) => !erased && (key === undefined || version! >= firstVersionOf(model.entries, key)),
       )
       const [actual, expected] = [await wal.firstLiveIndex(), live?.index ?? model.lastIndex + 1]
       const isHeld = wal.consumers().length > 0 || this.#backend.restore !== undefined
@@ -952,6 +998,27 @@ class Runner {
     for await (const entry of backup.replay()) model.checkEntry(entry, validSince)
   }
 
+  /** Resolves with `compactedIndex`, or with undefined for NDJSON, which cannot be erased. */
+  async #compact(options: CompactOptions): Promise<number | undefined> {
+    if (this.#program.options.format === 'ndjson') return undefined
+    return this.#model.compact(() => this.#wal.compact(options))
+  }
+
+  /** Compacts an idle log, and checks that no file has a payload that is not part of it. */
+  async #erase(): Promise<void> {
+    if (this.#mayRunOutOfSpace || !(await this.#settle())) return
+    const { lastIndex, directory } = this.#wal
+    const compactedIndex = await this.#compact({ upTo: lastIndex })
+    if (compactedIndex === undefined) return
+    assert.equal(compactedIndex, lastIndex)
+    const stored = await readFiles(directory, this.#backend.fileSystem)
+    for (const data of this.#model.deadPayloads) {
+      // A shorter pattern could occur by chance.
+      const pattern = data.slice(data.indexOf(payloadName(data))).slice(0, 12)
+      assert(pattern.length < 12 || !stored.includes(pattern), `payload ${payloadName(data)} is still stored`)
+    }
+  }
+
   async #copy(): Promise<void> {
     if (!(await this.#settle()) || this.#model.oracle.headMayAdvance) return
     await using copy = await openMemoryWal({ encoding })
@@ -969,7 +1036,7 @@ class Runner {
     this.#describe(name)
     try {
       for await (const chunk of consumer.chunks({ chunkMaxEntries, signal: AbortSignal.timeout(30) })) {
-        if (previous !== undefined) assert.equal(chunk.firstIndex, previous.index + 1)
+        if (previous !== undefined) this.#model.checkSkipped(previous.index + 1, chunk.firstIndex)
         assert(!current || current.data === previous!.data, `a consumer skipped the new entry ${current?.index}`)
         for (const entry of chunk) this.#model.checkEntry(entry, since)
         this.#trackRead(() => consumer.checkpoint().then(() => this.#checkpoints.set(name, chunk.at(-1)!)))
@@ -982,6 +1049,21 @@ class Runner {
       await consumer.close().catch(this.#errorHandler())
     }
   }
+}
+
+/** The bytes of all files in a directory. Compressed segments are expanded. */
+async function readFiles(directory: string, disk: SimulatedFileSystem | undefined): Promise<Buffer> {
+  const read = (name: string) => {
+    try {
+      const bytes = disk?.contents(`${directory}/${name}`) ?? readFileSync(join(directory, name))
+      return isGzip(bytes) && !name.endsWith('.tmp') ? gunzipSync(bytes) : bytes
+    } catch (error) {
+      // Background work renames and deletes files.
+      if (!['ENOENT', 'EISDIR'].includes((error as NodeJS.ErrnoException).code!)) throw error
+      return Buffer.alloc(0)
+    }
+  }
+  return Buffer.concat(((await disk?.list(directory)) ?? readdirSync(directory)).map(read))
 }
 
 function entryOptions({ term, timestamp, headers, key, deletes }: ModelEntry) {

@@ -6,10 +6,8 @@ const STORE = 'src/segments/writing/segment-store.ts'
 const ERASURE = ['test/log/compaction/erasure.test.ts']
 const FAULTS = ['test/log/compaction/faults.test.ts']
 const READERS = ['test/log/compaction/readers.test.ts']
-const CRASH = ['test/crash/compaction.integration.test.ts']
 
 export const COMPACTION: readonly Mutant[] = [
-  { name: 'compaction does not sync the new file', file: REWRITER, from: 'await file.sync()', to: '', suites: CRASH },
   {
     name: 'compaction keeps the old key table',
     file: REWRITER,
