@@ -16,6 +16,17 @@ const indexesOf = (entries: { index: number }[]) => entries.map(entry => entry.i
 describe.runIf(!IS_WINDOWS).each(ROLES)('%s', role => {
   const open = (options: WalOptions = {}) => openInRole(role, { ...options, encoding: json() })
 
+  it('delays a write stream during a tail truncation, and fails it only if entries are removed', async () => {
+    const { wal, owned } = await open()
+    const stream = wal.writable()
+    const failed = walError(finished(stream), 'WAL_TRUNCATED')
+    const unchanged = owned.truncateAfter(0)
+    stream.write('waited')
+    await Promise.all([unchanged, owned.waitForCommit(1)])
+    await owned.truncateAfter(0)
+    expect(await failed).toMatchObject({ lost: 'after', firstIndex: 1 })
+  })
+
   /** Returns a paused log, and a function that frees space until the test ends. */
   async function openFull(what: 'disk' | 'log') {
     const retention = { maxBytes: 128 << 10, holdForConsumers: ['sink'] }
