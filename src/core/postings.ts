@@ -1,4 +1,6 @@
 /* Searches that every key index shares. None of them reads more than a few postings beyond those that it returns. */
+
+import { bisect } from '../util/arrays.js'
 import type { IndexBounds, KeyVisitor } from './keys.js'
 
 /**
@@ -17,22 +19,11 @@ export interface PostingRange {
   readonly end: number
 }
 
-/** The first position in the range for which `isReached` holds, or `end`. */
-function bisect({ start, end }: PostingRange, isReached: (position: number) => boolean): number {
-  let [low, high] = [start, end]
-  while (low < high) {
-    const middle = (low + high) >>> 1
-    if (isReached(middle)) high = middle
-    else low = middle + 1
-  }
-  return low
-}
-
 /** The number of postings up to `lastIndex`. */
 function countUpTo(postings: Postings, lastIndex: number): number {
   const { count } = postings
   if (postings.indexAt(count - 1) <= lastIndex) return count
-  return bisect({ start: 0, end: count - 1 }, position => postings.indexAt(position) > lastIndex)
+  return bisect(0, count - 1, position => postings.indexAt(position) > lastIndex)
 }
 
 /** Visits the postings up to `lastIndex`, newest first. Returns false if the visitor stopped. */
@@ -59,14 +50,15 @@ export function selectPostings(
   const start = Math.max(0, counted)
   const isInRange = (position: number) => postings.indexAt(position) >= firstIndex
   if (firstIndex === 0 || start === end || isInRange(start)) return { start, end, olderCount: start - counted }
-  return { start: bisect({ start, end }, isInRange), end, olderCount: 0 }
+  return { start: bisect(start, end, isInRange), end, olderCount: 0 }
 }
 
 /** The indexes of the first `limit` postings of a selection, oldest first. */
 export function readPostings(postings: Postings, range: PostingRange, fromVersion: number, limit: number): number[] {
   // If a repair lost versions, counting back has gone too far.
   const isWanted = (position: number) => postings.versionAt(position) >= fromVersion
-  const start = range.start === range.end || isWanted(range.start) ? range.start : bisect(range, isWanted)
+  const start =
+    range.start === range.end || isWanted(range.start) ? range.start : bisect(range.start, range.end, isWanted)
   const indexes: number[] = []
   for (let position = Math.min(range.end, start + limit) - 1; position >= start; position--)
     indexes.push(postings.indexAt(position))

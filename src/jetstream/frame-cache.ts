@@ -1,3 +1,4 @@
+import { bisect } from '../util/arrays.js'
 import type { Frame } from './frame.js'
 
 type FrameLocation = Pick<Frame, 'seq' | 'firstIndex' | 'lastIndex'>
@@ -60,13 +61,6 @@ export class FrameCache {
 
   /** The slot of the last location that starts at or before `index`, or -1. */
   #findSlot(index: number): number {
-    let low = 0
-    let high = this.#locations.length
-    while (low < high) {
-      const middle = (low + high) >>> 1
-      if (this.#locations[middle]!.firstIndex <= index) low = middle + 1
-      else high = middle
-    }
-    return low - 1
+    return bisect(0, this.#locations.length, slot => this.#locations[slot]!.firstIndex > index) - 1
   }
 }

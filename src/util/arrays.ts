@@ -15,3 +15,15 @@ export function maximum(values: readonly number[]): number {
 export function pushAll<T>(target: T[], items: Iterable<T>): void {
   for (const item of items) target.push(item)
 }
+
+/** Returns the first position from `start` for which `isReached` is true, or `end`. It must be true for all later ones. */
+export function bisect(start: number, end: number, isReached: (position: number) => boolean): number {
+  let low = start
+  let high = end
+  while (low < high) {
+    const middle = (low + high) >>> 1
+    if (isReached(middle)) high = middle
+    else low = middle + 1
+  }
+  return low
+}

@@ -42,9 +42,9 @@ export function shapeOf<T>(fields: Record<keyof T, Check>): Check {
 }
 
 /** Returns undefined for invalid JSON. */
-export function parseJson(bytes: Buffer): unknown {
+export function parseJson(json: Buffer | string): unknown {
   try {
-    return JSON.parse(bytes.toString())
+    return JSON.parse(json.toString())
   } catch {
     return undefined
   }

@@ -1,3 +1,5 @@
+import { bisect } from './arrays.js'
+
 export interface Deferred<T> {
   promise: Promise<T>
   resolve(value: T): void
@@ -52,13 +54,6 @@ export class IndexWaiters {
   }
 
   #countUpTo(index: number): number {
-    let low = 0
-    let high = this.#waiters.length
-    while (low < high) {
-      const middle = (low + high) >>> 1
-      if (this.#waiters[middle]!.index <= index) low = middle + 1
-      else high = middle
-    }
-    return low
+    return bisect(0, this.#waiters.length, slot => this.#waiters[slot]!.index > index)
   }
 }

@@ -45,3 +45,12 @@ function putHalves(low: number, high: number): void {
   scratch[6] = high >>> 16
   scratch[7] = high >>> 24
 }
+
+/** For metadata, which may be unaligned. A value above 2^53 is read as an unsafe integer, which callers reject. */
+export function getU64(bytes: Buffer, at: number): number {
+  return bytes.readUInt32LE(at) + bytes.readUInt32LE(at + 4) * HIGH
+}
+
+export function putU64(bytes: Buffer, at: number, value: number): void {
+  bytes.writeBigUInt64LE(BigInt(value), at)
+}

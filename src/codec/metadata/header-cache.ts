@@ -132,7 +132,8 @@ export class HeaderCache {
   }
 
   headerAt(slot: number): SegmentHeader {
-    return { ...getHeaderFields(this.#memory.bytes, HEAD_BYTES + slot * RECORD_BYTES), format: this.#format }
+    const block = this.#memory.bytes.subarray(HEAD_BYTES + slot * RECORD_BYTES - HEADER_FIELDS.start)
+    return { ...getHeaderFields(block), format: this.#format }
   }
 }
 

@@ -1,5 +1,4 @@
-import { viewMemory } from '../bytes/memory.js'
-import { readU64 } from '../bytes/u64.js'
+import { getU64, putU64 } from '../bytes/u64.js'
 import {
   type Epoch,
   type HeaderOutcome,
@@ -35,7 +34,6 @@ const AT = {
   firstIndex: 56,
   epochCounter: 64,
   epochId: 72,
-  epochStart: 80,
   format: 88,
   flags: 92,
   encodingLength: 96,
@@ -84,9 +82,7 @@ export function putHeaderFields(block: Buffer, header: SegmentHeader): void {
   block.write(header.logId, AT.logId, 16, 'hex')
   putU64(block, AT.id, header.id)
   putU64(block, AT.firstIndex, header.firstIndex)
-  putU64(block, AT.epochCounter, header.epoch.counter)
-  block.write(header.epoch.id, AT.epochId, 8, 'hex')
-  putU64(block, AT.epochStart, header.epoch.startIndex)
+  putEpoch(block, AT.epochCounter, header.epoch)
   block.writeUInt32LE(FORMAT_BINARY, AT.format)
   block.writeUInt32LE(
     (header.begins ? FLAG_BEGINS : 0) |
@@ -108,7 +104,7 @@ export function putHeaderFields(block: Buffer, header: SegmentHeader): void {
   putU64(block, AT.gapFirst, header.gap?.firstIndex ?? 0)
   putU64(block, AT.gapLast, header.gap?.lastIndex ?? 0)
   if (header.predecessor !== undefined) encodePredecessor(block, header.predecessor)
-  encodeEpochLinks(block, header)
+  if (header.epochBefore !== undefined) putEpoch(block, AT.epochBefore, header.epochBefore)
 }
 
 function encodePredecessor(block: Buffer, predecessor: Predecessor): void {
@@ -121,14 +117,7 @@ function encodePredecessor(block: Buffer, predecessor: Predecessor): void {
   block.writeDoubleLE(predecessor.maxTimestamp, at + 40)
   block.writeDoubleLE(predecessor.sealedAt, at + 48)
   putU64(block, at + 56, predecessor.lastTerm)
-}
-
-function encodeEpochLinks(block: Buffer, { predecessor, epochBefore }: SegmentHeader): void {
-  putU64(block, AT.epochOffset, predecessor?.epochOffset ?? 0)
-  if (epochBefore === undefined) return
-  putU64(block, AT.epochBefore, epochBefore.counter)
-  block.write(epochBefore.id, AT.epochBefore + 8, 8, 'hex')
-  putU64(block, AT.epochBefore + 16, epochBefore.startIndex)
+  putU64(block, AT.epochOffset, predecessor.epochOffset)
 }
 
 export function decodeSegmentHeader(bytes: Buffer): HeaderOutcome {
@@ -138,114 +127,56 @@ export function decodeSegmentHeader(bytes: Buffer): HeaderOutcome {
   if (state.kind === 'unsupported' || (state.kind === 'ok' && state.version !== LATEST_VERSION))
     return { kind: 'unsupported', version: state.version }
   if (state.kind !== 'ok' || block.readUInt32LE(AT.format) !== FORMAT_BINARY) return { kind: 'corrupt' }
-  scratch.bytes.set(block)
-  const header = readFields()
+  const header = getHeaderFields(block)
   const contentStart = SEGMENT_HEADER_BYTES + (header.producers?.bytes ?? 0)
   const isValid = hasSafeNumbers(header) && contentStart % SEGMENT_HEADER_BYTES === 0
   return isValid ? { kind: 'ok', header, contentStart } : { kind: 'corrupt' }
 }
 
-/** Decodes a copy of the block range [HEADER_FIELDS.start, HEADER_FIELDS.end) that starts at `at`. */
-export function getHeaderFields(bytes: Buffer, at: number): SegmentHeader {
-  bytes.copy(scratch.bytes, HEADER_FIELDS.start, at, at + HEADER_FIELDS.end - HEADER_FIELDS.start)
-  return readFields()
-}
-
-/** Holds the block being decoded, so that the typed views are created once. */
-const scratch = viewMemory(Buffer.alloc(SEGMENT_HEADER_BYTES))
-
-/** Caches a string field that is usually identical in consecutive headers. */
-class RepeatedText {
-  readonly #at: number
-  readonly #kind: 'hex' | 'utf8'
-  #bytes: Buffer = Buffer.alloc(0)
-  #text = ''
-
-  constructor(at: number, kind: 'hex' | 'utf8') {
-    this.#at = at
-    this.#kind = kind
-  }
-
-  /** Decodes `length` bytes of the scratch block. */
-  text(length: number): string {
-    const { bytes } = scratch
-    const at = this.#at
-    let same = length === this.#bytes.length
-    for (let i = 0; same && i < length; i++) same = bytes[at + i] === this.#bytes[i]
-    if (same) return this.#text
-    this.#bytes = Buffer.from(bytes.subarray(at, at + length))
-    this.#text = this.#bytes.toString(this.#kind)
-    return this.#text
-  }
-}
-
-const repeated = {
-  logId: new RepeatedText(AT.logId, 'hex'),
-  epochId: new RepeatedText(AT.epochId, 'hex'),
-  encoding: new RepeatedText(AT.encoding, 'utf8'),
-}
-
-/** Reads typed arrays directly: this runs once per segment at startup, before the JIT can inline Buffer methods. */
-function readFields(): SegmentHeader {
-  const { bytes, words, doubles } = scratch
-  const u64 = (at: number): number => readU64(words, at >> 2)
-  const flags = words[AT.flags >> 2]!
+/** The inverse of `putHeaderFields()`. Reads only the bytes in the range of `HEADER_FIELDS`. */
+export function getHeaderFields(block: Buffer): SegmentHeader {
+  const u64 = (at: number): number => getU64(block, at)
+  const flags = block.readUInt32LE(AT.flags)
   const begins = (flags & FLAG_BEGINS) !== 0
-  const producerBytes = words[AT.producerBytes >> 2]! >>> 0
-  const nameBytes = Math.min(words[AT.encodingLength >> 2]! >>> 0, ENCODING_NAME_MAX_BYTES)
+  const producerBytes = block.readUInt32LE(AT.producerBytes)
+  const nameBytes = Math.min(block.readUInt32LE(AT.encodingLength), ENCODING_NAME_MAX_BYTES)
   return {
     version: LATEST_VERSION,
-    logId: repeated.logId.text(16),
+    logId: block.toString('hex', AT.logId, AT.logId + 16),
     id: u64(AT.id),
     firstIndex: u64(AT.firstIndex),
-    epoch: {
-      counter: u64(AT.epochCounter),
-      id: repeated.epochId.text(8),
-      startIndex: u64(AT.epochStart),
-    },
-    epochBefore: readEpochBefore(),
+    epoch: getEpoch(block, AT.epochCounter),
+    epochBefore: u64(AT.epochBefore) === 0 ? undefined : getEpoch(block, AT.epochBefore),
     format: 'binary',
-    encoding: repeated.encoding.text(nameBytes),
+    encoding: block.toString('utf8', AT.encoding, AT.encoding + nameBytes),
     maxEntryBytes: u64(AT.maxEntry),
     maxBatchBytes: u64(AT.maxBatch),
-    salt: bytes.toString('hex', AT.salt, AT.salt + 16),
-    createdAt: doubles[AT.createdAt >> 3]!,
+    salt: block.toString('hex', AT.salt, AT.salt + 16),
+    createdAt: block.readDoubleLE(AT.createdAt),
     publishedEnd: u64(AT.publishedEnd),
     publishedLastIndex: u64(AT.publishedLast),
     begins,
     gap: (flags & FLAG_GAP) === 0 ? undefined : { firstIndex: u64(AT.gapFirst), lastIndex: u64(AT.gapLast) },
-    predecessor: begins ? undefined : readPredecessor(words, doubles),
-    producers: producerBytes === 0 ? undefined : { bytes: producerBytes, crc: words[AT.producerCrc >> 2]! >>> 0 },
+    predecessor: begins ? undefined : decodePredecessor(block),
+    producers: producerBytes === 0 ? undefined : { bytes: producerBytes, crc: block.readUInt32LE(AT.producerCrc) },
     hasKeys: (flags & FLAG_KEYS) === 0 ? undefined : true,
     isContinuation: (flags & FLAG_CONTINUATION) === 0 ? undefined : true,
   }
 }
 
-function readEpochBefore(): Epoch | undefined {
-  const at = AT.epochBefore
-  const counter = readU64(scratch.words, at >> 2)
-  if (counter === 0) return undefined
-  return {
-    counter,
-    id: scratch.bytes.toString('hex', at + 8, at + 16),
-    startIndex: readU64(scratch.words, (at + 16) >> 2),
-  }
-}
-
 /** Property order matches `predecessorOf`, so that a cached NDJSON header serializes to the same line. */
-function readPredecessor(words: Int32Array, doubles: Float64Array): Predecessor {
-  const word = AT.predecessor >> 2
-  const double = AT.predecessor >> 3
+function decodePredecessor(block: Buffer): Predecessor {
+  const at = AT.predecessor
   return {
-    id: readU64(words, word),
-    endOffset: readU64(words, word + 2),
-    lastIndex: readU64(words, word + 4),
-    commitCrc: words[word + 6]! >>> 0,
-    minTimestamp: doubles[double + 4]!,
-    maxTimestamp: doubles[double + 5]!,
-    lastTerm: readU64(words, word + 14),
-    epochOffset: readU64(words, AT.epochOffset >> 2),
-    sealedAt: doubles[double + 6]!,
+    id: getU64(block, at),
+    endOffset: getU64(block, at + 8),
+    lastIndex: getU64(block, at + 16),
+    commitCrc: block.readUInt32LE(at + 24),
+    minTimestamp: block.readDoubleLE(at + 32),
+    maxTimestamp: block.readDoubleLE(at + 40),
+    lastTerm: getU64(block, at + 56),
+    epochOffset: getU64(block, AT.epochOffset),
+    sealedAt: block.readDoubleLE(at + 48),
   }
 }
 
@@ -269,6 +200,13 @@ export function hasSafeNumbers(header: SegmentHeader): boolean {
   )
 }
 
-function putU64(block: Buffer, at: number, value: number): void {
-  block.writeBigUInt64LE(BigInt(value), at)
+/** Writes the 24 bytes of an epoch: counter, id (8), start index. */
+export function putEpoch(bytes: Buffer, at: number, epoch: Epoch): void {
+  putU64(bytes, at, epoch.counter)
+  bytes.write(epoch.id, at + 8, 8, 'hex')
+  putU64(bytes, at + 16, epoch.startIndex)
+}
+
+export function getEpoch(bytes: Buffer, at: number): Epoch {
+  return { counter: getU64(bytes, at), id: bytes.toString('hex', at + 8, at + 16), startIndex: getU64(bytes, at + 16) }
 }

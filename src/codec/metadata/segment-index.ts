@@ -1,4 +1,5 @@
 import { crc32OfAll } from '../bytes/crc32.js'
+import { getU64, putU64 } from '../bytes/u64.js'
 import { BLOCK_PAYLOAD_OFFSET, finishBlock, openBlock } from './block.js'
 
 /*
@@ -165,12 +166,4 @@ export function decodeSeekPoints(bytes: Buffer): SeekPoint[] {
     })
   }
   return points
-}
-
-function putU64(bytes: Buffer, at: number, value: number): void {
-  bytes.writeBigUInt64LE(BigInt(value), at)
-}
-
-function getU64(bytes: Buffer, at: number): number {
-  return Number(bytes.readBigUInt64LE(at))
 }

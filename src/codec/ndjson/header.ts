@@ -1,3 +1,4 @@
+import { parseJson } from '../../util/shape.js'
 import { crc32 } from '../bytes/crc32.js'
 import { hasSafeNumbers } from '../metadata/segment-header.js'
 import { type HeaderOutcome, LATEST_VERSION, type SegmentHeader } from '../record/format.js'
@@ -50,7 +51,7 @@ export function decodeNdjsonHeader(bytes: Buffer): HeaderOutcome {
   const line = bytes.subarray(0, end)
   const trailer = TRAILER.exec(line.toString('latin1'))
   if (trailer === null || crc32(line, 0, trailer.index) !== Number(trailer[1])) return { kind: 'corrupt' }
-  const parsed = parse(line)
+  const parsed = parseJson(line) as Parsed | undefined
   if (parsed === undefined || parsed.kind !== KIND) return { kind: 'corrupt' }
   if (parsed.version !== LATEST_VERSION || parsed.incompatible !== 0)
     return { kind: 'unsupported', version: parsed.version }
@@ -60,51 +61,38 @@ export function decodeNdjsonHeader(bytes: Buffer): HeaderOutcome {
 
 type Parsed = SegmentHeader & { kind: string; incompatible: number }
 
-function parse(line: Buffer): Parsed | undefined {
-  try {
-    return JSON.parse(line.toString('utf8')) as Parsed
-  } catch {
-    return undefined // The caller reports the header as corrupt.
-  }
-}
-
 /** Validates the presence, type and range of the fields. */
-function hasFields({ logId, salt, encoding, epoch, format, begins, ...rest }: Parsed): boolean {
-  const texts = [logId, salt, encoding, epoch?.id]
-  if (!texts.every(value => typeof value === 'string') || format !== 'ndjson' || typeof begins !== 'boolean')
-    return false
-  return hasSafeNumbers({ ...rest, logId, salt, encoding, epoch, format, begins })
+function hasFields(parsed: Parsed): boolean {
+  const { logId, salt, encoding, epoch, format, begins } = parsed
+  const hasTexts = [logId, salt, encoding, epoch?.id].every(value => typeof value === 'string')
+  return hasTexts && format === 'ndjson' && typeof begins === 'boolean' && hasSafeNumbers(parsed)
 }
 
 function toHeader(parsed: Parsed): SegmentHeader {
-  const { logId, id, firstIndex, epoch, format, encoding, maxEntryBytes, maxBatchBytes, salt, createdAt, begins } =
-    parsed
-  const { version, predecessor, publishedEnd, publishedLastIndex, gap, epochBefore } = parsed
-  const times = {
-    minTimestamp: predecessor?.minTimestamp ?? Infinity,
-    maxTimestamp: predecessor?.maxTimestamp ?? -Infinity,
-  }
+  const { predecessor } = parsed
   return {
-    ...{
-      version,
-      logId,
-      id,
-      firstIndex,
-      epoch,
-      // Property order matches a new header, so that a decoded header serializes to the same line.
-      epochBefore,
-      format,
-      encoding,
-      maxEntryBytes,
-      maxBatchBytes,
-      salt,
-      createdAt,
-      begins,
-      gap,
+    version: parsed.version,
+    logId: parsed.logId,
+    id: parsed.id,
+    firstIndex: parsed.firstIndex,
+    epoch: parsed.epoch,
+    // Property order matches a new header, so that a decoded header serializes to the same line.
+    epochBefore: parsed.epochBefore,
+    format: parsed.format,
+    encoding: parsed.encoding,
+    maxEntryBytes: parsed.maxEntryBytes,
+    maxBatchBytes: parsed.maxBatchBytes,
+    salt: parsed.salt,
+    createdAt: parsed.createdAt,
+    begins: parsed.begins,
+    gap: parsed.gap,
+    publishedEnd: parsed.publishedEnd,
+    publishedLastIndex: parsed.publishedLastIndex,
+    predecessor: predecessor && {
+      ...predecessor,
+      minTimestamp: predecessor.minTimestamp ?? Infinity,
+      maxTimestamp: predecessor.maxTimestamp ?? -Infinity,
     },
-    publishedEnd,
-    publishedLastIndex,
-    predecessor: predecessor === undefined ? undefined : { ...predecessor, ...times },
     producers: parsed.producers,
     hasKeys: parsed.hasKeys,
   }

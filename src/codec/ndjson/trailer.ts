@@ -38,15 +38,7 @@ function isDigit(byte: number | undefined): boolean {
 export function parseTrailer({ bytes }: { bytes: Buffer }, position: number, end: number): CommitTrailer | undefined {
   const match = COMMIT.exec(bytes.toString('latin1', position, Math.min(end, position + COMMIT_MAX_BYTES)))
   if (match === null) return undefined
-  const [first, count, length, provenEnd, previous, crc, seal] = match.slice(1).map(Number) as [
-    number,
-    number,
-    number,
-    number,
-    number,
-    number,
-    number,
-  ]
+  const [first = 0, count = 0, length = 0, provenEnd = 0, previous = 0, crc = 0, seal = 0] = match.slice(1).map(Number)
   return { position, first, count, bytes: length, provenEnd, previous, crc, seal }
 }
 
