@@ -3,7 +3,7 @@ import { createFormat } from '../codec/create-format.js'
 import { encodeManifest, MANIFEST_MAGIC, type Manifest } from '../codec/metadata/manifest.js'
 import { listConsumers } from '../consumers/checkpoint-directory.js'
 import { readCheckpoint } from '../consumers/checkpoint-file.js'
-import { WalError } from '../core/errors.js'
+import { defaultLogger } from '../core/logger.js'
 import type { WalOptions } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, invalidOption, rules } from '../core/validate.js'
 import { withAccessOf } from '../file-system/file-mode.js'
@@ -13,7 +13,7 @@ import { removeFile, removeIfExists } from '../file-system/remove-file.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { buildChain } from '../segments/catalog/chain.js'
-import { interpretManifest, readCatalog, readManifest, readSegmentFiles } from '../segments/catalog/load.js'
+import { interpretManifest, noLog, readCatalog, readManifest, readSegmentFiles } from '../segments/catalog/load.js'
 import { CONSUMERS_NAME, cacheNames, MANIFEST_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 import { takeLock } from '../segments/writing/lock.js'
@@ -59,8 +59,6 @@ const optionRules = {
   forceUnlock: rules.boolean,
   fileSystem: rules.fileSystem,
 }
-const quiet = () => undefined
-const silent = { debug: quiet, info: quiet, warn: quiet, error: quiet }
 
 /**
  * Deletes the oldest segments of a log that has no writer. Use it when the disk is too full to open the log. Takes the
@@ -84,7 +82,7 @@ export async function trimWal(directory: string, options: TrimOptions): Promise<
       trimBy(fs, { directory: path, manifest: await readManifest(fs, path) }, options),
     )
   const advice = 'Call truncateBefore() in that process, or stop it first.'
-  const lockOptions = { lock: options.lock, forceUnlock: options.forceUnlock, timeoutMs: 0, signal: undefined, advice }
+  const lockOptions = { lock: options.lock, forceUnlock: options.forceUnlock, advice }
   const lock = await takeLock({ fs, clock: systemClock, directory: path, ...lockOptions })
   try {
     return await withIoErrors('trimming the log in', path, () => trim(fs, path, options))
@@ -95,7 +93,7 @@ export async function trimWal(directory: string, options: TrimOptions): Promise<
 
 async function assertIsLog(fs: FileSystem, path: string): Promise<void> {
   const found = await withIoErrors('inspecting', path, () => fs.stat(`${path}/${MANIFEST_NAME}`))
-  if (found === undefined) throw new WalError('WAL_NOT_FOUND', `There is no log in ${path}.`)
+  if (found === undefined) throw noLog(path)
 }
 
 async function trim(fs: FileSystem, directory: string, options: TrimOptions): Promise<TrimReport> {
@@ -141,9 +139,12 @@ async function trimBy(
   const heldFor = holds.filter(({ from }) => from < wanted && firstIndex < wanted).map(({ name }) => name)
   const report = { firstIndex, removedSegments: obsolete.length, freedBytes: sum(obsolete), heldFor }
   if (file === undefined || (firstIndex === chain.firstIndex && obsolete.length === 0)) return report
-  const reserve = new Reserve({ fs, directory, bytes: 0, logger: silent })
+  const reserve = new Reserve({ fs, directory, bytes: 0, logger: defaultLogger })
   await reserve.use(() => file.write(encodeManifest({ ...manifest, firstIndex }), { sync: true, both: true }))
-  for (const segment of obsolete) await reserve.use(() => remove(fs, segment.path))
+  for (const { path } of obsolete) {
+    await reserve.use(() => removeIfExists(fs, path))
+    for (const cache of cacheNames(path)) await reserve.use(() => removeFile(fs, cache))
+  }
   await fs.syncDirectory(directory)
   return report
 }
@@ -180,9 +181,4 @@ async function readHolds(
     if (found.kind === 'missing' || (found.kind === 'ok' && found.logId !== logId)) return []
     return [{ name, from: found.kind === 'ok' ? found.position.index + 1 : firstIndex }]
   })
-}
-
-async function remove(fs: FileSystem, path: string): Promise<void> {
-  await removeIfExists(fs, path)
-  for (const cache of cacheNames(path)) await removeFile(fs, cache)
 }

@@ -1,5 +1,4 @@
 import { resolve } from 'node:path'
-import { createFormat } from '../codec/create-format.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { surveyLog } from '../integrity/survey.js'
 import type { SegmentFile } from '../segments/model/segment.js'
@@ -25,7 +24,7 @@ export async function run(
   const path = resolve(directory)
   const id = wholeNumber('[segment]', segment)
   let left = wholeNumber('--limit', limit) ?? Number.POSITIVE_INFINITY
-  const { manifest, isManifestRebuilt, format, files, findings } = await surveyLog(nodeFileSystem, path, createFormat)
+  const { manifest, isManifestRebuilt, format, files, findings } = await surveyLog(nodeFileSystem, path)
   for (const { message } of findings) note(`walrus: ${message}`)
   const chosen = files.filter(file => id === undefined || file.id === id)
   if (chosen.length === 0)

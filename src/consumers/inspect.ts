@@ -48,12 +48,11 @@ function describeCheckpoints(fs: FileSystem, directory: string, names: string[],
 /** Reports unusable checkpoints to verify and repair. Their consumers cannot read until seek() is called. */
 export async function examineCheckpoints(fs: FileSystem, directory: string, logId: string): Promise<Finding[]> {
   const names = await listConsumers(fs, directory)
-  return names.sort().flatMap(name => examineFile(fs, `${directory}/${name}`, logId))
-}
-
-function examineFile(fs: FileSystem, path: string, logId: string): Finding[] {
-  const message = findProblem(fs, path, logId)
-  return message === undefined ? [] : [{ kind: 'checkpoint', segment: path, message }]
+  return names.sort().flatMap(name => {
+    const path = `${directory}/${name}`
+    const message = findProblem(fs, path, logId)
+    return message === undefined ? [] : [{ kind: 'checkpoint', segment: path, message }]
+  })
 }
 
 function findProblem(fs: FileSystem, path: string, logId: string): string | undefined {

@@ -1,7 +1,7 @@
 import type { LogEpoch, Position } from '../core/backend.js'
 import type { WalError } from '../core/errors.js'
 import type { RepairedConsumer } from '../core/types.js'
-import { readFully, writeFully } from '../file-system/transfer.js'
+import { readFile, writeAndClose } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
 import { foreignCheckpointError } from './checkpoint.js'
 import { listConsumers } from './checkpoint-directory.js'
@@ -65,7 +65,8 @@ export async function storeCheckpoints(
     const [from, to] = [`${directory}/${report.name}`, `${target.directory}/${report.name}`]
     if (position === undefined) {
       await makeDirectory(fs, target.directory)
-      await copyFile(fs, from, to)
+      const bytes = await readFile(fs, from)
+      await writeAndClose(await fs.open(to, 'create'), bytes)
       continue
     }
     const file = new CheckpointFile(fs, to, { logId: target.logId, replace: false })
@@ -74,18 +75,4 @@ export async function storeCheckpoints(
     await file.close()
   }
   if (plan.length > 0) await fs.syncDirectory(target.directory)
-}
-
-async function copyFile(fs: FileSystem, from: string, to: string): Promise<void> {
-  const source = await fs.open(from, 'read')
-  try {
-    const bytes = Buffer.alloc(await source.size())
-    await readFully(source, bytes, bytes.length, 0)
-    const copy = await fs.open(to, 'create')
-    await writeFully(copy, bytes, 0)
-    await copy.sync()
-    await copy.close()
-  } finally {
-    await source.close()
-  }
 }

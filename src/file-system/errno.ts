@@ -47,3 +47,8 @@ export function isOutOfDescriptors(error: unknown): boolean {
 export function isMissing(error: unknown): boolean {
   return (error as NodeJS.ErrnoException | null)?.code === 'ENOENT'
 }
+
+/** For `catch()`: turns ENOENT into undefined. */
+export function ignoreMissing(error: unknown): undefined {
+  if (!isMissing(error)) throw error
+}

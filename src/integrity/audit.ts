@@ -1,6 +1,7 @@
-import { EntryPositions, type ScanState, startScan } from '../codec/bytes/memory.js'
+import { EntryPositions, type ScanState } from '../codec/bytes/memory.js'
 import type { Format, ScanStop, SegmentHeader } from '../codec/record/format.js'
 import { sizes } from '../core/tuning.js'
+import { lastNonZero, startScanIn } from '../segments/reading/scan.js'
 import type { Walk } from '../segments/reading/window.js'
 
 /** A byte range of a segment that contains no intact commit. */
@@ -62,7 +63,7 @@ export interface AuditRange {
 export function* auditContent(format: Format, header: SegmentHeader, range: AuditRange): Walk<Audit> {
   const { contentStart, limit } = range
   const audit = emptyAudit(header, contentStart)
-  let state = stateAt(format, header, { offset: contentStart, index: header.firstIndex, limit })
+  let state = startScanIn(format, header, { offset: contentStart, index: header.firstIndex, limit })
   state.previousCrc = header.predecessor?.commitCrc ?? 0
   let searchFrom = contentStart
   for (;;) {
@@ -71,11 +72,11 @@ export function* auditContent(format: Format, header: SegmentHeader, range: Audi
     recordIntactRun(audit, state, { offset, index })
     if (stop.kind === 'end') return audit
     const next = yield* findCommit(format, state, Math.max(searchFrom, state.verifiedEnd), audit)
-    const end = next?.offset ?? (yield* lastNonZero(state.verifiedEnd, limit))
+    const end = next?.offset ?? (yield* endOfData(state.verifiedEnd, limit))
     if (next !== undefined || end > state.verifiedEnd)
       recordCorruption(audit, state, stop, { end, nextIndex: next?.firstIndex })
     if (next === undefined) return audit
-    state = stateAt(format, header, { offset: next.offset, index: next.firstIndex, limit })
+    state = startScanIn(format, header, { offset: next.offset, index: next.firstIndex, limit })
     // Guarantees progress if this commit is corrupt too.
     searchFrom = next.offset + format.alignment
   }
@@ -97,15 +98,6 @@ function emptyAudit(header: SegmentHeader, contentStart: number): Audit {
     omittedCorruptions: 0,
     lastCorruption: undefined,
   }
-}
-
-function stateAt(
-  format: Format,
-  header: SegmentHeader,
-  at: { offset: number; index: number; limit: number },
-): ScanState {
-  const { maxEntryBytes } = header
-  return startScan({ binding: format.bind(header), maxEntryBytes, previousCrc: undefined, ...at })
 }
 
 type Stop = Exclude<ScanStop, { kind: 'more' }>
@@ -198,12 +190,11 @@ function* findCommit(
 }
 
 /** Returns the offset after the last nonzero byte in [from, limit), or `from` if there is none. */
-function* lastNonZero(from: number, limit: number): Walk<number> {
+function* endOfData(from: number, limit: number): Walk<number> {
   let end = from
   for (let offset = from; offset < limit; offset += sizes.windowBytes) {
     const { bytes, length } = yield { offset, length: Math.min(sizes.windowBytes, limit - offset) }
-    let at = length - 1
-    while (at >= 0 && bytes[at] === 0) at--
+    const at = lastNonZero(bytes, length)
     if (at >= 0) end = offset + at + 1
   }
   return end

@@ -1,19 +1,15 @@
-import { createFormat } from '../codec/create-format.js'
 import type { VerifyOptions } from '../core/types.js'
 import type { FileSystem } from '../file-system/types.js'
 import { type Lineage, traceLineage } from './lineage.js'
 import { linkFindings } from './lost-range.js'
 import { type Survey, surveyLog } from './survey.js'
 import { listTargets } from './targets.js'
-import { isOk, type VerificationResult, verifyTargets } from './verification.js'
+import { type VerificationResult, verifyTargets } from './verification.js'
 
-/** The result of one full pass over a log's files. */
-export interface LogExamination {
+/** One full pass over a log's files. The report also has findings about the manifest, the headers and the chain. */
+export interface LogExamination extends VerificationResult {
   survey: Survey
   lineage: Lineage
-  /** Includes findings about the manifest, the headers and the segment chain. */
-  report: VerificationResult['report']
-  results: VerificationResult['results']
 }
 
 /**
@@ -26,7 +22,7 @@ export async function examineLog(
   options: VerifyOptions,
   segment?: string,
 ): Promise<LogExamination> {
-  const survey = await surveyLog(fs, directory, createFormat)
+  const survey = await surveyLog(fs, directory)
   const lineage = traceLineage(survey)
   const read = new Set([segment, ...lineage.problems.map(({ follows }) => follows?.path)])
   const { report, results } = await verifyTargets({
@@ -39,5 +35,5 @@ export async function examineLog(
     wasDeleted: () => false,
   })
   const findings = [...linkFindings(survey, lineage, results), ...report.findings]
-  return { survey, lineage, report: { ...report, findings, ok: isOk(findings) }, results }
+  return { survey, lineage, report: { ...report, findings, ok: findings.length === 0 }, results }
 }

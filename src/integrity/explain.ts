@@ -26,9 +26,7 @@ function isSame({ kind, segment, lastIndex }: Finding, error: WalError): boolean
 
 function withIndexRange(error: WalError, { firstIndex, lastIndex }: Finding): WalError {
   if (firstIndex === undefined || (firstIndex === error.firstIndex && lastIndex === error.lastIndex)) return error
-  const { kind, segment, offset, message, cause } = error
+  const { code, kind, segment, offset, message, cause } = error
   const lost = `Entries ${firstIndex} to ${lastIndex} are unreadable.`
-  const details = { kind: kind!, segment: segment!, firstIndex, ...(lastIndex !== undefined && { lastIndex }) }
-  const location = { ...(offset !== undefined && { offset }), ...(cause !== undefined && { cause }) }
-  return new WalError('WAL_CORRUPT', `${message} ${lost}`, { ...details, ...location })
+  return new WalError(code, `${message} ${lost}`, { kind, segment, firstIndex, lastIndex, offset, cause })
 }

@@ -34,19 +34,13 @@ function withRange(survey: Survey, { finding, follows }: LinkFinding, results: r
   const firstIndex = before.info.lastIndex + 1
   const knownEnd = finding.lastIndex
   const lastIndex = knownEnd ?? lastKnown(survey)
-  if (lastIndex < firstIndex)
-    return { ...withoutRange(finding), message: `${finding.message} ${unknownEnd(firstIndex)}` }
+  if (lastIndex < firstIndex) {
+    const { firstIndex: _, lastIndex: __, message, ...rest } = finding
+    return { ...rest, message: `${message} An unknown number of entries starting at index ${firstIndex} may be lost.` }
+  }
   const isLowerBound = knownEnd === undefined && !survey.manifest.closed
   const lost = `Entries ${firstIndex} to ${lastIndex}${isLowerBound ? ' at least' : ''} are lost.`
   return { ...finding, firstIndex, lastIndex, message: `${finding.message} ${lost}` }
-}
-
-function withoutRange({ firstIndex: _, lastIndex: __, ...finding }: Finding): Finding {
-  return finding
-}
-
-function unknownEnd(firstIndex: number): string {
-  return `An unknown number of entries starting at index ${firstIndex} may be lost.`
 }
 
 /** The highest durable index according to the manifest and the watermark. This is a lower bound. */

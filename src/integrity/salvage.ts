@@ -1,7 +1,10 @@
-import { ENDS_BATCH, EntryPositions, type ProducerRecord, startScan, type Window } from '../codec/bytes/memory.js'
+import { ENDS_BATCH, EntryPositions, type ProducerRecord, type Window } from '../codec/bytes/memory.js'
 import type { Format } from '../codec/record/format.js'
+import type { IndexBounds } from '../core/keys.js'
 import { sizes } from '../core/tuning.js'
-import type { Entry, IndexRange } from '../core/types.js'
+import type { Entry } from '../core/types.js'
+import type { ScannedEntries } from '../segments/reading/entry-scanner.js'
+import { startScanIn } from '../segments/reading/scan.js'
 import type { Walk } from '../segments/reading/window.js'
 import type { Source } from './repair-plan.js'
 import type { CommitContent } from './write-commit.js'
@@ -13,27 +16,14 @@ const SEARCHES_PER_BYTE = 16
 export type EmitEntries = (content: CommitContent | ProducerRecord) => void
 
 /** Reads a run of intact commits and emits the entries within `wanted` and the producer records next to them. */
-export function* walkCommits(
-  format: Format,
-  source: Source,
-  wanted: Omit<IndexRange, 'count'>,
-  emit: EmitEntries,
-): Walk<void> {
+export function* walkCommits(format: Format, source: Source, wanted: IndexBounds, emit: EmitEntries): Walk<void> {
   const { header, end } = source
   const found = new EntryPositions()
   let { offset, firstIndex: index } = source
   let length = sizes.windowBytes
   while (offset < end) {
     const window = yield { offset, length: Math.min(length, end - offset) }
-    const { maxEntryBytes } = header!
-    const state = startScan({
-      binding: format.bind(header!),
-      maxEntryBytes,
-      offset,
-      limit: end,
-      index,
-      previousCrc: undefined,
-    })
+    const state = startScanIn(format, header!, { offset, limit: end, index })
     const records: ProducerRecord[] = []
     state.producerRecords = records
     found.clear()
@@ -61,13 +51,8 @@ export function* walkCommits(
 
 function emitSlots(
   format: Format,
-  {
-    window,
-    found,
-    firstIndex,
-    lastIndex,
-  }: { window: Window; found: EntryPositions; firstIndex: number; lastIndex: number },
-  wanted: Omit<IndexRange, 'count'>,
+  { window, found, firstIndex, lastIndex }: ScannedEntries & { lastIndex: number },
+  wanted: IndexBounds,
   emit: EmitEntries,
 ): void {
   const from = Math.max(wanted.firstIndex - firstIndex, 0)
@@ -81,12 +66,7 @@ function emitSlots(
  * Searches a corrupt range for entries whose own checksum is valid. The checksum covers the log ID and the index, so
  * stale entries from another log or index do not match.
  */
-export function* walkEntries(
-  format: Format,
-  source: Source,
-  wanted: Omit<IndexRange, 'count'>,
-  emit: EmitEntries,
-): Walk<void> {
+export function* walkEntries(format: Format, source: Source, wanted: IndexBounds, emit: EmitEntries): Walk<void> {
   const { end, maxEntryBytes } = source
   const { lastIndex } = wanted
   let { offset } = source

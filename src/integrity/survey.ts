@@ -1,5 +1,6 @@
+import { createFormat } from '../codec/create-format.js'
 import { decodeManifest, MANIFEST_MAGIC, type Manifest } from '../codec/metadata/manifest.js'
-import type { Epoch, Format, FormatName } from '../codec/record/format.js'
+import type { Format, FormatName } from '../codec/record/format.js'
 import { WalError } from '../core/errors.js'
 import type { Finding } from '../core/types.js'
 import { isMissing } from '../file-system/errno.js'
@@ -7,8 +8,9 @@ import { ioError } from '../file-system/io-error.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import type { Claim } from '../segments/catalog/chain.js'
-import { interpretManifest, readCatalog, readSegmentFile, readWatermark } from '../segments/catalog/load.js'
+import { interpretManifest, noLog, readCatalog, readSegmentFile, readWatermark } from '../segments/catalog/load.js'
 import { NO_RECOVERY_POINT } from '../segments/model/ends.js'
+import { mergeEpochs } from '../segments/model/epoch.js'
 import { type Catalog, MANIFEST_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 import { openSegment } from '../segments/reading/open-segment.js'
@@ -39,24 +41,24 @@ export interface Headerless {
   fileBytes: number
 }
 
-export type CreateFormat = (name: FormatName, logId: string) => Format
-
 /**
  * Reads the directory listing, manifest, watermark and segment headers, without writing or locking.
  *
  * @throws WAL_NOT_FOUND, WAL_UNSUPPORTED_VERSION, WAL_IO
  */
-export async function surveyLog(fs: FileSystem, directory: string, createFormat: CreateFormat): Promise<Survey> {
+export async function surveyLog(fs: FileSystem, directory: string): Promise<Survey> {
   const findings: Finding[] = []
   const stored = await readStoredManifest(fs, directory, findings)
   const watermark = stored && (await readWatermark(fs, directory, stored.logId))
-  const catalog = await listLog(fs, directory)
+  const catalog = await readCatalog(fs, directory).catch(error => {
+    throw isMissing(error) ? noLog(directory) : ioError('listing', directory, error)
+  })
   if (stored === undefined && catalog.segments.length === 0 && findings.length === 0) throw noLog(directory)
   if (!catalog.hasManifest) {
     const message = `${directory}/${MANIFEST_NAME} is missing. The index range was inferred from the segments.`
     findings.push({ kind: 'manifest', message })
   }
-  const headers = await readAllHeaders(fs, directory, { createFormat, catalog, stored })
+  const headers = await readAllHeaders(fs, directory, catalog, stored)
   pushAll(findings, headers.findings)
   const { files, headerless } = headers
   const manifest = stored ?? rebuildManifest(files)
@@ -80,24 +82,13 @@ type Headers = Pick<Survey, 'files' | 'headerless' | 'findings'>
 async function readAllHeaders(
   fs: FileSystem,
   directory: string,
-  { createFormat, catalog, stored }: { createFormat: CreateFormat; catalog: Catalog; stored: Manifest | undefined },
+  catalog: Catalog,
+  stored: Manifest | undefined,
 ): Promise<Headers> {
   const names: FormatName[] = stored === undefined ? ['binary', 'ndjson'] : [stored.format]
   const tried: Headers[] = []
   for (const name of names) tried.push(await readHeaders(fs, directory, createFormat(name, ''), catalog))
   return tried.reduce((best, other) => (other.files.length > best.files.length ? other : best))
-}
-
-function noLog(directory: string): WalError {
-  return new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.`)
-}
-
-async function listLog(fs: FileSystem, directory: string): Promise<Catalog> {
-  try {
-    return await readCatalog(fs, directory)
-  } catch (error) {
-    throw isMissing(error) ? noLog(directory) : ioError('listing', directory, error)
-  }
 }
 
 async function readStoredManifest(
@@ -167,8 +158,7 @@ function unreadable(path: string, firstIndex: number, error: unknown): Finding {
 function rebuildManifest(files: readonly SegmentFile[]): Manifest {
   const newest = findNewestSegment(files)
   const own = files.filter(file => file.header.logId === newest?.header.logId)
-  const epochs = new Map<number, Epoch>()
-  for (const { header } of own) epochs.set(header.epoch.counter, header.epoch)
+  const epochs = mergeEpochs(own.map(({ header }) => header.epoch))
   const firstIndex = minimum([...own.map(file => file.header.firstIndex), Infinity])
   const initialEpoch = { counter: 0, id: '0'.repeat(16), startIndex: 1 }
   return {
@@ -177,7 +167,7 @@ function rebuildManifest(files: readonly SegmentFile[]): Manifest {
     encoding: newest?.header.encoding ?? '',
     firstIndex: firstIndex === Infinity ? 1 : firstIndex,
     newestId: 0,
-    epochs: epochs.size === 0 ? [initialEpoch] : [...epochs.values()].sort((a, b) => a.counter - b.counter),
+    epochs: epochs.length === 0 ? [initialEpoch] : epochs,
     closed: false,
     backup: false,
     recoveryPoint: NO_RECOVERY_POINT,

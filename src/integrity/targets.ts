@@ -1,4 +1,4 @@
-import { type Claim, claimBound } from '../segments/catalog/chain.js'
+import { claimsOf, provenBound } from '../segments/catalog/chain.js'
 import type { Link } from '../segments/catalog/links.js'
 import type { Lineage } from './lineage.js'
 import type { Survey } from './survey.js'
@@ -25,15 +25,12 @@ function lastTarget(
   firstIndex: number,
 ): Target {
   const last = links.at(-1)!
-  const { header, id, fileBytes, compressedBytes } = last.file
+  const { id, fileBytes, compressedBytes } = last.file
   if (id < manifest.newestId || compressedBytes !== undefined) return toTarget(last)
-  const claims: Claim[] = isManifestRebuilt ? [] : [{ ...manifest.recoveryPoint, epoch: manifest.epochs.at(-1)! }]
-  if (watermark !== undefined) claims.push(watermark)
+  // A rebuilt manifest proves nothing, and has no watermark.
+  const claims = isManifestRebuilt ? [] : claimsOf(manifest, watermark)
   const linked = links.map(link => link.file)
-  const bounds = claims.map(claim => claimBound(claim, linked))
-  const proven = {
-    offset: Math.max(header.publishedEnd, ...bounds.map(bound => bound.offset)),
-    lastIndex: Math.max(firstIndex - 1, header.publishedLastIndex, ...bounds.map(bound => bound.lastIndex)),
-  }
+  const { offset, lastIndex } = provenBound(claims, linked)
+  const proven = { offset, lastIndex: Math.max(firstIndex - 1, lastIndex) }
   return { ...toTarget(last), limit: fileBytes, proven, sealed: false }
 }

@@ -4,6 +4,7 @@ import { attributeFlags, storedAttributes, storedPayload } from '../codec/record
 import type { Entry } from '../core/types.js'
 import { writeFully } from '../file-system/transfer.js'
 import type { File } from '../file-system/types.js'
+import { endAfter } from '../segments/model/ends.js'
 import type { SegmentEnd } from '../segments/model/segment.js'
 
 /** A commit is written at `end`. Everything before it counts as durable, because the file is synced before use. */
@@ -49,14 +50,5 @@ export async function writeCommit(
   const framing = { binding, offset, firstIndex, count: entries.length, provenEnd: offset, previousCrc }
   const framed = format.frameCommit(memory, 0, position, framing)
   await writeFully(file, memory.bytes.subarray(0, framed.end), offset)
-  return {
-    offset: offset + framed.end,
-    lastIndex: firstIndex + entries.length - 1,
-    commitCrc: framed.crc,
-    commitOffset: offset,
-    minTimestamp,
-    maxTimestamp,
-    lastTerm,
-    epochOffset: end.epochOffset,
-  }
+  return endAfter(end, { firstIndex, count: entries.length, minTimestamp, maxTimestamp, lastTerm }, framed)
 }

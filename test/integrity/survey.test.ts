@@ -1,12 +1,11 @@
 import { describe, expect, it } from 'vitest'
-import { createFormat } from '../../src/codec/create-format.js'
 import { surveyLog } from '../../src/integrity/survey.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { isModifying } from '../../src/testing/simulation/operation.js'
 import { walError } from '../helpers/waiting.js'
 import { closedImage, type Files, restore, withFile } from './image.js'
 
-const runSurvey = (fs: SimulatedFileSystem) => surveyLog(fs, '/log', createFormat)
+const runSurvey = (fs: SimulatedFileSystem) => surveyLog(fs, '/log')
 const kindsOf = ({ findings }: Awaited<ReturnType<typeof runSurvey>>) => findings.map(({ kind }) => kind)
 
 /** Corrupts the listed slots of a two-slot file. */

@@ -1,11 +1,11 @@
-import { EntryPositions, emptyScanDetails, type ScanState, startScan } from '../../codec/bytes/memory.js'
+import { EntryPositions, emptyScanDetails, type ScanState } from '../../codec/bytes/memory.js'
 import type { SeekPoint } from '../../codec/metadata/segment-index.js'
 import type { Format } from '../../codec/record/format.js'
 import { sizes } from '../../core/tuning.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { readIndex, readSeekPoints } from '../../segments/catalog/index-file.js'
 import type { Segment } from '../../segments/model/segment.js'
-import { walkSegment } from '../../segments/reading/scan.js'
+import { startScanIn, walkSegment } from '../../segments/reading/scan.js'
 import { runWalkReusingBuffer, type Walk } from '../../segments/reading/window.js'
 import type { SegmentFiles } from './segment-files.js'
 
@@ -205,8 +205,7 @@ export class SeekIndex {
   }
 
   #startScan({ header, end }: Segment, { offset, index, previousCrc }: SeekPoint): ScanState {
-    const binding = this.#config.format.bind(header)
-    return startScan({ binding, maxEntryBytes: header.maxEntryBytes, offset, limit: end.offset, index, previousCrc })
+    return startScanIn(this.#config.format, header, { offset, limit: end.offset, index, previousCrc })
   }
 }
 

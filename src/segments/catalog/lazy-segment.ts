@@ -8,6 +8,7 @@ import type { SegmentInfo } from '../../core/types.js'
 import { withReadValidation } from '../../file-system/read-validation.js'
 import { removeFile } from '../../file-system/remove-file.js'
 import type { FileSystem } from '../../file-system/types.js'
+import { bisect } from '../../util/arrays.js'
 import { HEADER_CACHE_NAME } from '../model/name.js'
 import { endFromLink, type Segment, type SegmentEnd, segmentInfo } from '../model/segment.js'
 import { openSegment, openSegmentSync } from '../reading/open-segment.js'
@@ -136,14 +137,7 @@ class HeaderValidator {
   }
 
   #find(path: string): LazySegment | undefined {
-    let low = 0
-    let high = this.#files.length - 1
-    while (low < high) {
-      const middle = (low + high) >>> 1
-      if (this.#files[middle]!.path < path) low = middle + 1
-      else high = middle
-    }
-    const file = this.#files[low]
+    const file = this.#files[bisect(0, this.#files.length, at => this.#files[at]!.path >= path)]
     return file?.path === path && !this.#compared.has(file) ? file : undefined
   }
 }

@@ -36,7 +36,11 @@ export async function assertIsLog(fs: FileSystem, directory: string): Promise<vo
     const catalog = await withIoErrors('listing', directory, () => readCatalog(fs, directory))
     if (catalog.hasManifest || catalog.segments.length > 0) return
   }
-  throw new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.`)
+  throw noLog(directory)
+}
+
+export function noLog(directory: string): WalError {
+  return new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.`)
 }
 
 /** Throws WAL_CORRUPT (kind 'manifest') if the manifest is missing or invalid, or WAL_UNSUPPORTED_VERSION. */
@@ -47,12 +51,7 @@ export async function readManifest(fs: FileSystem, directory: string): Promise<M
   return interpretManifest(path, found)
 }
 
-type ManifestContent =
-  | { kind: 'ok'; payload: Uint8Array }
-  | { kind: 'corrupt' }
-  | { kind: 'unsupported'; version: number; incompatible: number }
-
-export function interpretManifest(path: string, found: ManifestContent): Manifest {
+export function interpretManifest(path: string, found: SlotContent): Manifest {
   if (found.kind === 'unsupported') throw unsupportedVersionError(path, found.version)
   const manifest = found.kind === 'ok' ? decodeManifest(Buffer.from(found.payload)) : undefined
   if (manifest === undefined) throw corruptManifestError(path, 'is corrupt in both slots')

@@ -112,65 +112,14 @@ function memoryFor(bytes: number): Memory {
   }
 }
 
-/** A slow, read-only File that uses direct I/O. Used to reread data whose cached copy failed validation. */
-export class DirectFile implements File {
-  readonly path: string
-  readonly #fs: FileSystem
-  readonly #file: File
-
-  private constructor(fs: FileSystem, file: File) {
-    this.path = file.path
-    this.#fs = fs
-    this.#file = file
-  }
-
-  static async open(fs: FileSystem, path: string): Promise<DirectFile> {
-    return new DirectFile(fs, await openSegment(fs, path))
-  }
-
-  read(buffer: Uint8Array, offset: number, length: number, position: number): Promise<number> {
-    return new ContentReader(this.#fs).drive(this.path, readInto(buffer, { offset, length, position }))
-  }
-
-  /** Uses the page cache, because `openSync` has no direct mode. */
-  readSync(buffer: Uint8Array, offset: number, length: number, position: number): number {
-    return this.#file.readSync(buffer, offset, length, position)
-  }
-
-  size(): Promise<number> {
-    return this.#file.size()
-  }
-
-  sizeSync(): number {
-    return this.#file.sizeSync()
-  }
-
-  write(): Promise<number> {
-    return Promise.reject(new Error(`${this.path} is open read-only`))
-  }
-
-  truncate(): Promise<void> {
-    return Promise.reject(new Error(`${this.path} is open read-only`))
-  }
-
-  sync(): Promise<void> {
-    return Promise.resolve()
-  }
-
-  close(): Promise<void> {
-    return this.#file.close()
-  }
-
-  closeSync(): void {
-    this.#file.closeSync()
-  }
+/** Opens a segment for slow reads with direct I/O. Used to reread data whose cached copy failed validation. */
+export async function openDirect(fs: FileSystem, path: string): Promise<File> {
+  const read: File['read'] = (...args) => new ContentReader(fs).drive(path, readInto(...args))
+  // readSync() still uses the page cache, because `openSync` has no direct mode.
+  return withOverrides(await openSegment(fs, path), { read })
 }
 
-function* readInto(
-  buffer: Uint8Array,
-  { offset, length, position }: { offset: number; length: number; position: number },
-): Walk<number> {
+function* readInto(buffer: Uint8Array, offset: number, length: number, position: number): Walk<number> {
   const window = yield { offset: position, length }
-  buffer.set(window.bytes.subarray(0, window.length), offset)
-  return window.length
+  return window.bytes.copy(buffer, offset, 0, window.length)
 }

@@ -59,10 +59,7 @@ describe('segment file names', () => {
             ['manifest', 'watermark', 'lock', 'consumers', 'reserve-1', 'reserve-4'].includes(name),
           )
           expect([...known, ...quiet].sort()).toEqual([...names].sort())
-          expect([catalog.hasManifest, catalog.hasWatermark]).toEqual([
-            names.includes('manifest'),
-            names.includes('watermark'),
-          ])
+          expect(catalog.hasManifest).toBe(names.includes('manifest'))
           const ids = catalog.segments.map(({ id }) => id)
           expect(ids).toEqual([...ids].sort((a, b) => a - b))
         },
