@@ -2,13 +2,13 @@ import type { Progress } from '../core/types.js'
 import type { Context } from './run.js'
 import { bytesText } from './text.js'
 
-/** Runs `work` with a progress bar if standard error is a terminal and --no-progress is not set. */
+/** Runs `work` with a progress bar if the context shows progress. */
 export async function withProgress<R>(
   label: string,
-  { isTerminal, progress = true }: Pick<Context, 'isTerminal'> & { progress?: boolean | undefined },
+  { showsProgress }: Context,
   work: (onProgress: ((progress: Progress) => void) | undefined) => Promise<R>,
 ): Promise<R> {
-  if (!isTerminal || !progress) return work(undefined)
+  if (!showsProgress) return work(undefined)
   const { default: bars } = await import('cli-progress')
   const bar = new bars.SingleBar({
     format: `${label} {bar} {percentage}% {size}`,
