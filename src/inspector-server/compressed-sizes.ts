@@ -1,5 +1,6 @@
 import type { SegmentInfo } from '../core/types.js'
 import type { FileSystem } from '../file-system/types.js'
+import { systemClock } from '../util/clock.js'
 
 /** The page polls every second, and a log can have thousands of segments. */
 const MAX_AGE_MS = 10_000
@@ -10,11 +11,8 @@ export class CompressedSizes {
   #readAt = -Infinity
 
   /** Maps segment IDs to bytes on disk. */
-  async of(
-    fs: FileSystem | undefined,
-    segments: readonly SegmentInfo[],
-    now: number,
-  ): Promise<ReadonlyMap<number, number>> {
+  async of(fs: FileSystem | undefined, segments: readonly SegmentInfo[]): Promise<ReadonlyMap<number, number>> {
+    const now = systemClock.now()
     if (Math.abs(now - this.#readAt) < MAX_AGE_MS) return this.#sizes
     const sizes = new Map<number, number>()
     for (const { id, path, bytes, sealed } of segments) {

@@ -5,6 +5,7 @@ import { WalError } from '../core/errors.js'
 import { internalsOf } from '../core/internals.js'
 import type { Chunk, Entry, EntryMetadata, WalReader } from '../core/types.js'
 import { systemClock } from '../util/clock.js'
+import { parseJson } from '../util/shape.js'
 import { compileFilter, FilterError } from './filter.js'
 import { entryJson, type PayloadEncoding, payloadText } from './payload.js'
 
@@ -53,6 +54,9 @@ interface PageRange {
   from: number
   to: number
   limit: number
+  key?: string
+  deadline?: number
+  withErased?: boolean
 }
 
 export function listEntries(reader: WalReader<unknown>, from: number, count: number): Promise<EntryPage> {
@@ -122,12 +126,7 @@ async function scan<T>(
 
 async function readPage<T>(
   reader: WalReader<unknown>,
-  {
-    key,
-    deadline = Infinity,
-    withErased,
-    ...range
-  }: PageRange & { key?: string; deadline?: number; withErased?: boolean },
+  { key, deadline = Infinity, withErased, ...range }: PageRange,
   render: (entry: Entry<Buffer>, encoding: PayloadEncoding) => T,
   select: (chunk: Chunk<Buffer>) => readonly Entry<Buffer>[] = chunk => chunk,
 ): Promise<EntryPage<T>> {
@@ -216,11 +215,5 @@ function toView(entry: Entry<Buffer>, encoding: PayloadEncoding, maxCharacters =
 }
 
 function isJsonDocument(text: string): boolean {
-  if (!/^\s*[[{]/.test(text)) return false
-  try {
-    JSON.parse(text)
-    return true
-  } catch {
-    return false
-  }
+  return /^\s*[[{]/.test(text) && parseJson(text) !== undefined
 }

@@ -58,10 +58,10 @@ function retentionLimit(
 ): number | undefined {
   const mean = segments.length === 0 ? 0 : usedBytes / segments.length
   const { maxBytes, maxSegments, maxAgeMs } = retention ?? {}
-  const limits = [
-    ...(maxBytes === undefined ? [] : [maxBytes]),
-    ...(maxSegments === undefined ? [] : [maxSegments * mean]),
-    ...(maxAgeMs === undefined || rate === undefined ? [] : [(maxAgeMs / 1000) * rate + mean]),
-  ]
-  return limits.length === 0 ? undefined : Math.round(Math.min(...limits))
+  const limit = Math.min(
+    maxBytes ?? Infinity,
+    maxSegments === undefined ? Infinity : maxSegments * mean,
+    maxAgeMs === undefined || rate === undefined ? Infinity : (maxAgeMs / 1000) * rate + mean,
+  )
+  return limit === Infinity ? undefined : Math.round(limit)
 }

@@ -45,7 +45,7 @@ export function createInspector(log: InspectedLog, options: InspectorOptions): I
   const token = options.token === false ? undefined : (options.token ?? randomBytes(TOKEN_BYTES).toString('base64url'))
   const guard = new Guard(token, options)
   const sampler = new Sampler(log, systemClock)
-  const verification = new Verification(log.reader, systemClock.now)
+  const verification = new Verification(log.reader)
   const config = {
     log,
     options,
@@ -53,7 +53,6 @@ export function createInspector(log: InspectedLog, options: InspectorOptions): I
     verification,
     epochs: new Epochs(log.reader.directory),
     compressedSizes: new CompressedSizes(),
-    now: systemClock.now,
   }
   let isClosed = false
   const handle = async (request: HttpRequest, base: string): Promise<HttpResponse> => {

@@ -7,31 +7,25 @@ import { HttpError, type HttpRequest, type HttpResponse, jsonResponse, textRespo
 import { listKeys } from './keys.js'
 import { readState, type StateConfig } from './state.js'
 
-type Route = (config: StateConfig, query: URLSearchParams) => Promise<HttpResponse> | HttpResponse
+/** Resolves to the JSON body of the response. */
+type Route = (config: StateConfig, query: URLSearchParams) => unknown
 
 const routes: Readonly<Record<string, Route>> = {
-  'GET api/state': async (config, query) => jsonResponse(await readState(config, numberParam(query, 'since', 0))),
-  'GET api/entries': async ({ log }, query) =>
-    jsonResponse(await listEntries(log.reader, numberParam(query, 'from', 1), numberParam(query, 'count', 100))),
-  'GET api/entry': async ({ log }, query) => jsonResponse(await readEntry(log.reader, numberParam(query, 'index'))),
-  'GET api/at': async ({ log }, query) => jsonResponse({ index: await indexAt(log.reader, timeParam(query)) }),
-  'GET api/rows': async ({ log }, query) => jsonResponse(await readRows(log.reader, indexesParam(query))),
-  'GET api/find': async ({ log }, query) => jsonResponse(await searchEntries(log.reader, scanParams(query, 100))),
-  'GET api/export': async ({ log }, query) => jsonResponse(await exportEntries(log.reader, scanParams(query, 10_000))),
-  'GET api/keys': async ({ log }, query) =>
-    jsonResponse(await listKeys(log.reader, query.get('prefix') ?? '', query.get('after') ?? '')),
+  'GET api/state': (config, query) => readState(config, numberParam(query, 'since', 0)),
+  'GET api/entries': ({ log }, query) =>
+    listEntries(log.reader, numberParam(query, 'from', 1), numberParam(query, 'count', 100)),
+  'GET api/entry': ({ log }, query) => readEntry(log.reader, numberParam(query, 'index')),
+  'GET api/at': async ({ log }, query) => ({ index: await indexAt(log.reader, timeParam(query)) }),
+  'GET api/rows': ({ log }, query) => readRows(log.reader, indexesParam(query)),
+  'GET api/find': ({ log }, query) => searchEntries(log.reader, scanParams(query, 100)),
+  'GET api/export': ({ log }, query) => exportEntries(log.reader, scanParams(query, 10_000)),
+  'GET api/keys': ({ log }, query) => listKeys(log.reader, query.get('prefix') ?? '', query.get('after') ?? ''),
   'GET api/versions': async ({ log }, query) => {
     const key = query.get('key') ?? ''
-    return jsonResponse({ key, ...(await log.reader.versions(key)) })
+    return { key, ...(await log.reader.versions(key)) }
   },
-  'POST api/verify': ({ verification }) => {
-    verification.start()
-    return jsonResponse({}, 202)
-  },
-  'DELETE api/verify': ({ verification }) => {
-    verification.stop()
-    return jsonResponse({}, 202)
-  },
+  'POST api/verify': ({ verification }) => verification.start(),
+  'DELETE api/verify': ({ verification }) => verification.stop(),
   'POST api/seek': seek,
 }
 
@@ -42,7 +36,8 @@ export async function dispatch(request: HttpRequest, config: StateConfig): Promi
   const route = Object.hasOwn(routes, `${verb} ${path}`) ? routes[`${verb} ${path}`] : undefined
   if (route === undefined) return serveAsset(request)
   try {
-    return await route(config, query)
+    // Verification continues in the background.
+    return jsonResponse((await route(config, query)) ?? {}, path === 'api/verify' ? 202 : 200)
   } catch (error) {
     if (error instanceof FilterError) throw new HttpError(400, error.message)
     if (!(error instanceof WalError) && !(error instanceof TypeError)) throw error
@@ -62,7 +57,7 @@ function serveAsset({ method, path, redirect, header }: HttpRequest): HttpRespon
   return { status: 200, headers, body: brotliDecompressSync(asset.brotli) }
 }
 
-async function seek({ log, options }: StateConfig, query: URLSearchParams): Promise<HttpResponse> {
+async function seek({ log, options }: StateConfig, query: URLSearchParams): Promise<void> {
   if (!options.allowChanges || log.seek === undefined)
     throw new HttpError(403, 'The inspector is read-only. Restart it with allowChanges (--allow-changes).')
   const name = query.get('consumer') ?? ''
@@ -70,7 +65,6 @@ async function seek({ log, options }: StateConfig, query: URLSearchParams): Prom
   const consumers = await log.consumers()
   if (!consumers.some(consumer => consumer.name === name)) throw new HttpError(404, `There is no consumer '${name}'.`)
   await log.seek(name, to === 'start' || to === 'end' ? to : numberParam(query, 'to'))
-  return jsonResponse({})
 }
 
 function scanParams(query: URLSearchParams, defaultLimit: number) {

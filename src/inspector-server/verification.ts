@@ -1,4 +1,5 @@
 import type { Finding, Progress, VerifyReport, WalReader } from '../core/types.js'
+import { systemClock } from '../util/clock.js'
 
 /** `'none'` means that the log has not been verified. Entries after `lastIndex` were committed after the run began. */
 export type VerificationState =
@@ -10,30 +11,20 @@ export type VerificationState =
 /** Runs one background verification at a time. */
 export class Verification {
   readonly #reader: WalReader<unknown>
-  readonly #now: () => number
-  #findings: readonly Finding[] = []
   #stop: AbortController | undefined
-  #state: VerificationState = { kind: 'none' }
-
-  constructor(reader: WalReader<unknown>, now: () => number) {
-    this.#reader = reader
-    this.#now = now
-  }
-
-  get state(): VerificationState {
-    return this.#state
-  }
-
   /** From the last completed run, so that starting or canceling another does not hide corruption. */
-  get findings(): readonly Finding[] {
-    return this.#findings
+  findings: readonly Finding[] = []
+  state: VerificationState = { kind: 'none' }
+
+  constructor(reader: WalReader<unknown>) {
+    this.#reader = reader
   }
 
   /** Does nothing while one is running. */
   start(): void {
     if (this.#stop !== undefined) return
     this.#stop = new AbortController()
-    this.#state = { kind: 'running', progress: undefined }
+    this.state = { kind: 'running', progress: undefined }
     void this.#run(this.#stop)
   }
 
@@ -43,15 +34,15 @@ export class Verification {
 
   async #run({ signal }: AbortController): Promise<void> {
     const onProgress = (progress: Progress) => {
-      this.#state = { kind: 'running', progress }
+      this.state = { kind: 'running', progress }
     }
     try {
       const lastIndex = this.#reader.committedIndex
       const { segments: _, ...report } = await this.#reader.verify({ signal, onProgress })
-      this.#findings = report.findings
-      this.#state = { kind: 'done', report, at: this.#now(), lastIndex }
+      this.findings = report.findings
+      this.state = { kind: 'done', report, at: systemClock.now(), lastIndex }
     } catch (error) {
-      this.#state = { kind: 'stopped', message: error instanceof Error ? error.message : String(error) }
+      this.state = { kind: 'stopped', message: error instanceof Error ? error.message : String(error) }
     } finally {
       this.#stop = undefined
     }
