@@ -66,8 +66,7 @@ export class Disk {
   }
 
   find(path: string): Node | undefined {
-    const names = splitPath(path)
-    return names.length === 0 ? this.#directory(ROOT) : this.#resolveNames(names, path, 'stat').node
+    return splitPath(path).length === 0 ? this.#directory(ROOT) : this.#resolve(path, 'stat').node
   }
 
   /** Returns undefined if the file did not survive a crash. */
@@ -108,7 +107,7 @@ export class Disk {
 
   usedBytes(): number {
     let used = 0
-    const linked = this.#reachable(directory => directory.visible)
+    const linked = this.#visibleFrom(ROOT)
     for (const node of this.#nodes.values()) {
       if (node.kind === 'file' && (linked.has(node.id) || node.handles > 0)) used += node.allocatedBytes
     }
@@ -198,7 +197,7 @@ export class Disk {
     for (const change of this.#nameChanges) {
       const keys = change.entries.map(keyOf)
       // A change that depends on a lost change is lost too.
-      if (keys.some(key => lost.has(key)) || !survival.name(change.sequence)) for (const key of keys) lost.add(key)
+      if (keys.some(key => lost.has(key)) || !survival.keeps(change.sequence)) for (const key of keys) lost.add(key)
       else this.#makeDurable(change)
     }
     this.#nameChanges = []
@@ -277,10 +276,7 @@ export class Disk {
   }
 
   #resolve(path: string, syscall: string): ResolvedPath {
-    return this.#resolveNames(splitPath(path), path, syscall)
-  }
-
-  #resolveNames(names: string[], path: string, syscall: string): ResolvedPath {
+    const names = splitPath(path)
     const name = names.pop()
     if (name === undefined) throw errnoError('EINVAL', syscall, path)
     if (Buffer.byteLength(name) > 255) throw errnoError('ENAMETOOLONG', syscall, path)
@@ -297,26 +293,21 @@ export class Disk {
   /** Whether `node` is `directory` or one of its ancestors. */
   #contains(node: Node, directory: DirectoryNode): boolean {
     if (node.kind !== 'directory') return false
-    return node === directory || this.#childrenOf(node).some(child => this.#contains(child, directory))
+    return this.#visibleFrom(node.id).has(directory.id)
   }
 
-  #childrenOf(directory: DirectoryNode): Node[] {
-    return [...directory.visible.values()].flatMap(id => this.#nodes.get(id) ?? [])
+  /** The node and everything below it. */
+  #visibleFrom(id: number): Set<number> {
+    const reached = new Set([id])
+    for (const parent of reached)
+      for (const child of this.#directory(parent)?.visible.values() ?? []) reached.add(child)
+    return reached
   }
 
   #resolveUnused(path: string, syscall: string): ResolvedPath {
     const resolved = this.#resolve(path, syscall)
     if (resolved.node) throw errnoError('EEXIST', syscall, path)
     return resolved
-  }
-
-  #reachable(names: (directory: DirectoryNode) => Map<string, number>): Set<number> {
-    const reached = new Set([ROOT])
-    for (const id of reached) {
-      const directory = this.#directory(id)
-      if (directory) for (const child of names(directory).values()) reached.add(child)
-    }
-    return reached
   }
 
   #removeUnreachable(): void {

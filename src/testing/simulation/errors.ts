@@ -30,15 +30,11 @@ export type ErrnoName = keyof typeof ERRNO
 /** Creates an error shaped like those of `node:fs`: negative `errno`, `code`, `syscall` and `path`. */
 export function errnoError(failure: ErrnoName | number, syscall: string, path: string): NodeJS.ErrnoException {
   const errno = typeof failure === 'number' ? failure : -ERRNO[failure]
-  const code = nameOf(errno)
+  const code = NAMES.get(errno) ?? `Unknown system error ${errno}`
   return Object.assign(new Error(`${code}: ${syscall} '${path}' (simulated)`), { errno, code, syscall, path })
 }
 
 const NAMES = new Map<number, string>(Object.entries(ERRNO).map(([name, value]) => [-value, name]))
-
-function nameOf(errno: number): string {
-  return NAMES.get(errno) ?? `Unknown system error ${errno}`
-}
 
 /** The error for any operation after a simulated power loss or kill. */
 export function crashedError(path: string): Error {

@@ -6,73 +6,40 @@ import { Random } from './random.js'
  * everything.
  */
 export class Survival {
-  readonly random: Random
-  readonly #pattern: Pattern
+  /** Whether the change with this sequence number survives, ignoring its dependencies. May draw random numbers. */
+  readonly keeps: (sequence: number) => boolean
 
   /** `unsynced` lists the sequence numbers of the unsynced changes in ascending order. */
   constructor(seed: number, unsynced: readonly number[]) {
-    this.random = new Random(seed)
-    this.#pattern = pickPattern(seed, this.random, unsynced)
-  }
-
-  /** Whether a directory change survives, ignoring its dependencies. */
-  name(sequence: number): boolean {
-    return this.#survives(sequence)
+    this.keeps = pickPattern(seed, unsynced)
   }
 
   /** Given the ordered changes to one sector or file size, returns how many of them reached the disk. */
   versions(sequences: readonly number[]): number {
     let seen = sequences.length
     // Writeback copies a sector at one point in time, so a prefix of its changes survives.
-    while (seen > 0 && !this.#survives(sequences[seen - 1] as number)) seen--
+    while (seen > 0 && !this.keeps(sequences[seen - 1] as number)) seen--
     return seen
-  }
-
-  #survives(sequence: number): boolean {
-    const pattern = this.#pattern
-    switch (pattern.kind) {
-      case 'none':
-        return false
-      case 'all':
-        return true
-      case 'independent':
-        return this.random.chance(pattern.probability)
-      case 'prefix':
-        return sequence === pattern.end ? this.random.chance(0.5) : sequence < pattern.end
-      case 'all-but-one':
-        return sequence !== pattern.lost || this.random.chance(0.5)
-      case 'only-one':
-        return sequence === pattern.kept && this.random.chance(0.8)
-    }
   }
 }
 
-type Pattern =
-  | { kind: 'none' }
-  | { kind: 'all' }
-  /** Each sector and directory entry survives independently. */
-  | { kind: 'independent'; probability: number }
-  /** Changes survive in order, up to one that is torn. */
-  | { kind: 'prefix'; end: number }
-  /** One change is torn or lost, and all others survive. */
-  | { kind: 'all-but-one'; lost: number }
-  /** Only one change survives, which is the most extreme reordering. */
-  | { kind: 'only-one'; kept: number }
-
 const PROBABILITIES = [0.5, 0.5, 0.1, 0.9, 0.97]
 
-function pickPattern(seed: number, random: Random, unsynced: readonly number[]): Pattern {
-  if (seed === 0) return { kind: 'none' }
-  if (seed === 1) return { kind: 'all' }
-  const sequence = unsynced[random.below(unsynced.length)] ?? 0
+function pickPattern(seed: number, unsynced: readonly number[]): Survival['keeps'] {
+  if (seed === 0) return () => false
+  if (seed === 1) return () => true
+  const random = new Random(seed)
+  const chosen = unsynced[random.below(unsynced.length)] ?? 0
   switch (random.below(6)) {
-    case 0:
-      return { kind: 'prefix', end: sequence }
-    case 1:
-      return { kind: 'all-but-one', lost: sequence }
-    case 2:
-      return { kind: 'only-one', kept: sequence }
-    default:
-      return { kind: 'independent', probability: PROBABILITIES[random.below(PROBABILITIES.length)] as number }
+    case 0: // The changes before one, and part of that one.
+      return sequence => (sequence === chosen ? random.chance(0.5) : sequence < chosen)
+    case 1: // All but one.
+      return sequence => sequence !== chosen || random.chance(0.5)
+    case 2: // Only one.
+      return sequence => sequence === chosen && random.chance(0.8)
+    default: {
+      const probability = PROBABILITIES[random.below(PROBABILITIES.length)]!
+      return () => random.chance(probability)
+    }
   }
 }
