@@ -1,5 +1,5 @@
+import { withOverrides } from '../util/overrides.js'
 import { registerWrapper } from './file-mode.js'
-import { withOverrides } from './guarded.js'
 import type { FileSystem } from './types.js'
 
 /** Validates a file before it is read. See segments/catalog/lazy-segment.ts. */

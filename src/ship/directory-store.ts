@@ -1,13 +1,12 @@
 import { randomBytes } from 'node:crypto'
 import { dirname, resolve } from 'node:path'
 import { checkArgument, rules } from '../core/validate.js'
-import { isMissing, isNoSpace } from '../file-system/errno.js'
-import { nodeFileSystem } from '../file-system/node.js'
+import { ignoreMissing, isMissing, isNoSpace } from '../file-system/errno.js'
+import { nodeFileSystem as fs } from '../file-system/node.js'
 import { removeIfExists } from '../file-system/remove-file.js'
 import { renameNoReplace } from '../file-system/rename-no-replace.js'
 import { syncParentDirectory } from '../file-system/sync-parent.js'
-import { readFully, writeFully } from '../file-system/transfer.js'
-import type { FileSystem } from '../file-system/types.js'
+import { readFully, writeAndClose } from '../file-system/transfer.js'
 import type { ArchiveStore, StoreCallOptions, StoredObject, StoreGetOptions } from './store.js'
 import { StoreError } from './store.js'
 
@@ -18,7 +17,7 @@ import { StoreError } from './store.js'
  */
 export function directoryStore(path: string): ArchiveStore {
   checkArgument('directoryStore()', 'path', path, rules.directory)
-  return new DirectoryStore(nodeFileSystem, resolve(path))
+  return new DirectoryStore(resolve(path))
 }
 
 const TEMPORARY = /\.tmp$/
@@ -30,14 +29,12 @@ class DirectoryStore implements ArchiveStore {
   /** Objects are published with link(2), which fails if the name exists. */
   readonly isExclusive = true
   readonly releasesBuffer = true
-  readonly #fs: FileSystem
   /** Folders whose names are durable. If one disappears, so has the volume. */
   readonly #knownDirectories = new Set<string>()
   /** By folder, as of its last listing. */
   readonly #temporaryFiles = new Map<string, string[]>()
 
-  constructor(fs: FileSystem, path: string) {
-    this.#fs = fs
+  constructor(path: string) {
     this.name = path
   }
 
@@ -46,21 +43,21 @@ class DirectoryStore implements ArchiveStore {
       signal?.throwIfAborted()
       const path = this.#path(name)
       await this.#makeDirectory(dirname(path))
-      if ((await this.#fs.stat(path)) !== undefined) {
+      if ((await fs.stat(path)) !== undefined) {
         // The caller may be retrying its own request, which failed before the name was durable.
-        await this.#fs.syncDirectory(dirname(path))
+        await fs.syncDirectory(dirname(path))
         return 'exists'
       }
       const temporary = `${path}-${randomBytes(8).toString('hex')}.tmp`
       try {
-        await this.#write(temporary, bytes)
-        await renameNoReplace(this.#fs, temporary, path)
+        await writeAndClose(await fs.open(temporary, 'create'), bytes)
+        await renameNoReplace(fs, temporary, path)
       } catch (error) {
-        await this.#fs.unlink(temporary).catch(() => undefined) // Must not mask the original error.
+        await fs.unlink(temporary).catch(() => undefined) // Must not mask the original error.
         if ((error as NodeJS.ErrnoException).code === 'EEXIST') return 'exists'
         throw error
       }
-      await this.#fs.syncDirectory(dirname(path))
+      await fs.syncDirectory(dirname(path))
       return 'created'
     })
   }
@@ -68,10 +65,7 @@ class DirectoryStore implements ArchiveStore {
   get(name: string, { range, signal }: StoreGetOptions = {}): Promise<Uint8Array | undefined> {
     return this.#request(`reading ${name}`, async () => {
       signal?.throwIfAborted()
-      const file = await this.#fs.open(this.#path(name), 'read').catch(error => {
-        if (isMissing(error)) return undefined
-        throw error
-      })
+      const file = await fs.open(this.#path(name), 'read').catch(ignoreMissing)
       if (file === undefined) return this.#assertMounted()
       try {
         const { start, end } = range ?? { start: 0, end: await file.size() }
@@ -92,8 +86,8 @@ class DirectoryStore implements ArchiveStore {
       // A killed shipper leaves a temporary file, whose entries must not outlive pruning. If it belongs to an upload that
       // is still running, that upload fails and is retried.
       for (const temporary of this.#temporaryFiles.get(folderOf(name))?.splice(0) ?? [])
-        await removeIfExists(this.#fs, this.#path(folderOf(name) + temporary))
-      await removeIfExists(this.#fs, this.#path(name))
+        await removeIfExists(fs, this.#path(folderOf(name) + temporary))
+      await removeIfExists(fs, this.#path(name))
       await this.#assertMounted()
     })
   }
@@ -102,11 +96,7 @@ class DirectoryStore implements ArchiveStore {
     return this.#request(`listing ${prefix}`, async () => {
       signal?.throwIfAborted()
       const folder = folderOf(prefix)
-      const names = await this.#fs.list(this.#path(folder)).catch(async error => {
-        if (!isMissing(error)) throw error
-        await this.#assertMounted()
-        return []
-      })
+      const names = (await fs.list(this.#path(folder)).catch(ignoreMissing)) ?? (await this.#assertMounted()) ?? []
       this.#temporaryFiles.set(
         folder,
         names.filter(name => TEMPORARY.test(name)),
@@ -116,7 +106,7 @@ class DirectoryStore implements ArchiveStore {
         signal?.throwIfAborted()
         if (i % 1000 === 0) heartbeat?.()
         if (TEMPORARY.test(name) || !`${folder}${name}`.startsWith(prefix)) continue
-        const { kind, size } = (await this.#fs.stat(this.#path(folder + name))) ?? { kind: 'other', size: 0 }
+        const { kind, size } = (await fs.stat(this.#path(folder + name))) ?? { kind: 'other', size: 0 }
         if (kind === 'file') found.push({ name: folder + name, bytes: size })
       }
       return found
@@ -130,7 +120,7 @@ class DirectoryStore implements ArchiveStore {
   /** Distinguishes a missing object from an unmounted volume. */
   async #assertMounted(): Promise<undefined> {
     for (const path of [this.name, ...this.#knownDirectories]) {
-      if ((await this.#fs.stat(path)) !== undefined) continue
+      if ((await fs.stat(path)) !== undefined) continue
       const advice =
         path === this.name
           ? 'Mount its volume, or create the directory to start a new archive'
@@ -140,27 +130,17 @@ class DirectoryStore implements ArchiveStore {
     return undefined
   }
 
-  async #write(path: string, bytes: Uint8Array): Promise<void> {
-    const file = await this.#fs.open(path, 'create')
-    try {
-      await writeFully(file, bytes, 0)
-      await file.sync()
-    } finally {
-      await file.close()
-    }
-  }
-
   /** Creates folders below the store's root, but never the root. */
   async #makeDirectory(path: string): Promise<void> {
     if (this.#knownDirectories.has(path)) return
     await this.#assertMounted()
     if (path !== this.name) {
       await this.#makeDirectory(dirname(path))
-      await this.#fs.createDirectory(path).catch(error => {
+      await fs.createDirectory(path).catch(error => {
         if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error
       })
     }
-    await syncParentDirectory(this.#fs, path)
+    await syncParentDirectory(fs, path)
     this.#knownDirectories.add(path)
   }
 

@@ -1,6 +1,6 @@
 import { context, type Link, type Span, SpanKind, SpanStatusCode, type Tracer, trace } from '@opentelemetry/api'
 import type { ConsumerChunk, RunOptions, WalConsumer } from '../../core/types.js'
-import { overriding } from './overriding.js'
+import { withOverrides } from '../../util/overrides.js'
 import { parseTraceparent } from './traceparent.js'
 
 type Handler = Parameters<WalConsumer<unknown>['run']>[0]
@@ -21,7 +21,7 @@ export function tracedConsumer(
     }
     return consumer.run(inSpan, options)
   }
-  return overriding(consumer, { run: run as WalConsumer<unknown>['run'] })
+  return withOverrides(consumer, { run: run as WalConsumer<unknown>['run'] })
 }
 
 /** For a single entry, the span is a child of the append's span. For several entries, it links to their spans. */

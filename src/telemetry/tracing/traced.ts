@@ -11,9 +11,9 @@ import type {
   WalTransaction,
 } from '../../core/types.js'
 import { checkArgument, checkOptions, rules } from '../../core/validate.js'
+import { withOverrides } from '../../util/overrides.js'
 import { CommitSpans } from './commits.js'
 import { endSpanAfter, tracedConsumer } from './consumer.js'
-import { overriding } from './overriding.js'
 import { withTraceparent } from './traceparent.js'
 
 export interface TraceOptions {
@@ -58,7 +58,7 @@ export function traced<W extends ReadableWal<unknown>>(wal: W, options: TraceOpt
     tracedConsumer(reader.consumer(name, callOptions), { tracer, directory })
   const isWriter = typeof (wal as unknown as Partial<Wal<unknown>>).append === 'function'
   const writing = isWriter ? new TracedAppends(wal as unknown as Wal<unknown, never>, options).methods() : {}
-  return overriding(reader, { consumer, ...writing } as Partial<WalReader<unknown>>) as ReadableWal<unknown> as W
+  return withOverrides(reader, { consumer, ...writing } as Partial<WalReader<unknown>>) as ReadableWal<unknown> as W
 }
 
 class TracedAppends {
@@ -157,6 +157,6 @@ class TracedAppends {
     }
     const commit: WalTransaction<never>['commit'] = callOptions =>
       this.#traceAppend(0, () => transaction.commit(callOptions))
-    return overriding(transaction, { append, commit })
+    return withOverrides(transaction, { append, commit })
   }
 }

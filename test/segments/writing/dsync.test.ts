@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest'
-import { withOverrides } from '../../../src/file-system/guarded.js'
 import { mountSupportsDsync } from '../../../src/file-system/node/mount-type.js'
 import { mountAt } from '../../../src/file-system/node/mounts.js'
 import type { FileSystem } from '../../../src/file-system/types.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../../src/testing/simulation/operation.js'
+import { withOverrides } from '../../../src/util/overrides.js'
 import { type BytesWal, type LogOptions, openBytes } from '../../helpers/open-log.js'
 import { until } from '../../helpers/waiting.js'
 
