@@ -1,6 +1,7 @@
-import { closingOnError, TwoSlotFile } from '../file-system/two-slot-file.js'
+import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { CLOCK_NAME } from '../segments/model/name.js'
+import { closingOnError } from '../util/promises.js'
 
 /** A change of the wall clock that the monotonic clock did not confirm: a clock adjustment or downtime. */
 export interface ClockStep {

@@ -4,7 +4,7 @@ import type { Format } from '../../codec/record/format.js'
 import { sizes } from '../../core/tuning.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { readIndex, readSeekPoints } from '../../segments/catalog/index-file.js'
-import type { Segment } from '../../segments/model/segment.js'
+import type { Segment, SegmentEnd } from '../../segments/model/segment.js'
 import { startScanIn, walkSegment } from '../../segments/reading/scan.js'
 import { runWalkReusingBuffer, type Walk } from '../../segments/reading/window.js'
 import type { SegmentFiles } from './segment-files.js'
@@ -60,15 +60,7 @@ export class SeekIndex {
     this.#activePath = active.path
     const state = this.#cache.get(active.path) ?? this.#touch(active)
     if (isFirstCommit) state.loading = Promise.resolve()
-    const { offset, lastIndex, commitOffset: previousOffset, commitCrc: previousCrc, maxTimestamp } = active.end
-    addPoint(state.points, {
-      offset,
-      index: lastIndex + 1,
-      previousOffset,
-      previousCrc,
-      maxTimestamp,
-      isVerified: true,
-    })
+    addPoint(state.points, pointAfter(active.end, active.end.lastIndex + 1, active.end.maxTimestamp))
   }
 
   evict(segment: Segment): void {
@@ -128,20 +120,8 @@ export class SeekIndex {
   }
 
   #touch({ path, contentStart, header }: Segment): SegmentPoints {
-    const previousCrc = header.predecessor?.commitCrc ?? 0
-    const state = this.#cache.get(path) ?? {
-      points: [
-        {
-          offset: contentStart,
-          index: header.firstIndex,
-          previousOffset: 0,
-          previousCrc,
-          maxTimestamp: -Infinity,
-          isVerified: true,
-        },
-      ],
-      savedCount: 1,
-    }
+    const start = { offset: contentStart, commitOffset: 0, commitCrc: header.predecessor?.commitCrc ?? 0 }
+    const state = this.#cache.get(path) ?? { points: [pointAfter(start, header.firstIndex, -Infinity)], savedCount: 1 }
     this.#cache.delete(path)
     this.#cache.set(path, state)
     for (const oldest of this.#cache.keys()) {
@@ -185,15 +165,8 @@ export class SeekIndex {
     const { files, format } = this.#config
     const points = [start]
     const details = { ...emptyScanDetails(), maxTimestamp: start.maxTimestamp }
-    details.onCommitEnd = ({ offset, index, commitOffset: previousOffset, commitCrc: previousCrc }) => {
-      addPoint(points, {
-        offset,
-        index,
-        previousOffset,
-        previousCrc,
-        maxTimestamp: details.maxTimestamp,
-        isVerified: true,
-      })
+    details.onCommitEnd = end => {
+      addPoint(points, pointAfter(end, end.index, details.maxTimestamp))
       details.commits.length = 0
     }
     const scan = this.#startScan(segment, start)
@@ -238,4 +211,14 @@ function* startsAtCommit(format: Format, scan: ScanState): Walk<boolean> {
     if (stop.kind !== 'more' || window.length < length) return false
     length = Math.max(stop.need, 4 * length)
   }
+}
+
+/** The point where a commit is known to end. */
+function pointAfter(
+  end: Pick<SegmentEnd, 'offset' | 'commitOffset' | 'commitCrc'>,
+  index: number,
+  maxTimestamp: number,
+): Point {
+  const { offset, commitOffset: previousOffset, commitCrc: previousCrc } = end
+  return { offset, index, previousOffset, previousCrc, maxTimestamp, isVerified: true }
 }
