@@ -1,11 +1,13 @@
 import type { StreamConfig, StreamState } from '@nats-io/jetstream'
 import { type KV, type KvEntry, Kvm } from '@nats-io/kv'
 import type { Msg } from '@nats-io/nats-core'
+import { Consumers } from '../consumers/consumers.js'
 import { isConsumerName } from '../consumers/name.js'
 import { firstUnprocessed, isPosition } from '../consumers/position.js'
 import type {
   CheckpointReader,
   CheckpointRecord,
+  ConsumableLog,
   LogHistory,
   Position,
   SharedCheckpointStore,
@@ -14,6 +16,7 @@ import type {
 } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import type { Logger } from '../core/types.js'
+import type { Clock } from '../util/clock.js'
 import { either, hexOf, isCount, isTime, parseJson, shapeOf, textOf } from '../util/shape.js'
 import { monotonic } from '../util/timers.js'
 import {
@@ -430,4 +433,15 @@ function parseValue(entry: KvEntry): Position & Omit<CheckpointRecord, 'position
 /** Consumer names may contain dots anywhere, but keys may not. */
 function toKey(name: string): string {
   return name.replaceAll('.', '=')
+}
+
+/** The consumers of a log. Their checkpoints are stored in its bucket, also by followers. */
+export function consumersOf<T>(
+  log: ConsumableLog<T> & { reader: LogHistory },
+  store: JetStreamCheckpoints,
+  clock: Clock,
+  logger: Logger,
+): Consumers<T> {
+  const readCheckpoints = () => store.readAll()
+  return new Consumers({ log, history: log.reader, clock, store, readCheckpoints, storeIn: undefined, logger })
 }

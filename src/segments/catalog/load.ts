@@ -139,7 +139,7 @@ export async function readWatermark(
   return parseWatermark(await TwoSlotFile.read(fs, `${directory}/${WATERMARK_NAME}`, WATERMARK_MAGIC), logId)
 }
 
-function parseWatermark(found: SlotContent | { kind: 'missing' }, logId: string): DurableWatermark | undefined {
+function parseWatermark(found: SlotContent, logId: string): DurableWatermark | undefined {
   if (found.kind !== 'ok') return undefined
   const watermark = decodeWatermark(Buffer.from(found.payload))
   return watermark?.logId === logId ? watermark : undefined
