@@ -99,15 +99,11 @@ async function assertIsLog(fs: FileSystem, path: string): Promise<void> {
 async function trim(fs: FileSystem, directory: string, options: TrimOptions): Promise<TrimReport> {
   const path = `${directory}/${MANIFEST_NAME}`
   const opened = await TwoSlotFile.openUnshared(fs, path, MANIFEST_MAGIC)
-  if (opened.kind !== 'ok') {
-    interpretManifest(path, opened.kind === 'missing' ? { kind: 'corrupt' } : opened)
-    throw new Error('unreachable: interpretManifest() accepted an invalid manifest')
-  }
+  const file = opened.kind === 'ok' ? opened.file : undefined
   try {
-    const manifest = interpretManifest(path, opened)
-    return await trimBy(fs, { directory, manifest, file: opened.file }, options)
+    return await trimBy(fs, { directory, manifest: interpretManifest(path, opened), file }, options)
   } finally {
-    await opened.file.close()
+    await file?.close()
   }
 }
 
@@ -115,7 +111,7 @@ interface LogFiles {
   directory: string
   manifest: Manifest
   /** The open manifest. Absent in a dry run. */
-  file?: TwoSlotFile
+  file?: TwoSlotFile | undefined
 }
 
 async function trimBy(

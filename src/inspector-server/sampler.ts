@@ -36,11 +36,7 @@ export class Sampler {
   readonly #log: InspectedLog
   readonly #clock: Clock
   readonly #samples: Sample[] = []
-  #entries = 0
-  #bytes = 0
-  #commits = 0
-  #commitMs: number[] = []
-  #syncMs: number[] = []
+  #counters = emptyCounters()
   #cancelTimer: (() => void) | undefined
   #requestedAt = 0
   #lastAt = 0
@@ -79,10 +75,11 @@ export class Sampler {
   }
 
   readonly #onCommit = ({ firstIndex, lastIndex, bytes, durationMs }: WalEvents['commit'][0]) => {
-    this.#commits++
-    this.#entries += lastIndex - firstIndex + 1
-    this.#bytes += bytes
-    if (durationMs !== undefined && this.#commitMs.length < MAX_DURATIONS) this.#commitMs.push(durationMs)
+    const counters = this.#counters
+    counters.commits++
+    counters.entries += lastIndex - firstIndex + 1
+    counters.bytes += bytes
+    if (durationMs !== undefined && counters.commitMs.length < MAX_DURATIONS) counters.commitMs.push(durationMs)
   }
 
   readonly #onTruncate = ({ side }: WalEvents['truncate'][0]) => {
@@ -91,7 +88,8 @@ export class Sampler {
 
   readonly #onSync = (message: unknown) => {
     const { directory, durationMs } = message as { directory: string; durationMs: number }
-    if (directory === this.#log.reader.directory && this.#syncMs.length < MAX_DURATIONS) this.#syncMs.push(durationMs)
+    const { syncMs } = this.#counters
+    if (directory === this.#log.reader.directory && syncMs.length < MAX_DURATIONS) syncMs.push(durationMs)
   }
 
   async #sample(): Promise<void> {
@@ -102,8 +100,15 @@ export class Sampler {
     const consumers = await this.#log.consumers().catch(() => [])
     if (this.#cancelTimer === undefined) return
     const { usedBytes, pendingBytes } = reader.stats()
+    const { commitMs, syncMs, ...counts } = this.#counters
+    this.#counters = emptyCounters()
     this.#samples.push({
-      ...this.#takeCounters((now - this.#lastAt) / 1000),
+      t: this.#clock.now(),
+      seconds: (now - this.#lastAt) / 1000,
+      ...counts,
+      syncs: syncMs.length,
+      commitMs: percentiles(commitMs),
+      syncMs: percentiles(syncMs),
       usedBytes,
       pendingBytes,
       lags: Object.fromEntries(consumers.map(({ name, lagEntries }) => [name, lagEntries])),
@@ -112,27 +117,14 @@ export class Sampler {
     this.#lastAt = now
     this.#wait()
   }
-
-  #takeCounters(seconds: number): Omit<Sample, 'usedBytes' | 'pendingBytes' | 'lags'> {
-    const counters = {
-      t: this.#clock.now(),
-      seconds,
-      entries: this.#entries,
-      bytes: this.#bytes,
-      commits: this.#commits,
-      syncs: this.#syncMs.length,
-      commitMs: percentiles(this.#commitMs),
-      syncMs: percentiles(this.#syncMs),
-    }
-    this.#entries = this.#bytes = this.#commits = 0
-    this.#commitMs = []
-    this.#syncMs = []
-    return counters
-  }
 }
 
 function percentiles(values: number[]): { p50: number; p99: number; max: number } | null {
   if (values.length === 0) return null
   const sorted = values.sort((a, b) => a - b)
   return { p50: sorted[sorted.length >> 1]!, p99: sorted[Math.ceil(sorted.length * 0.99) - 1]!, max: sorted.at(-1)! }
+}
+
+function emptyCounters() {
+  return { entries: 0, bytes: 0, commits: 0, commitMs: [] as number[], syncMs: [] as number[] }
 }

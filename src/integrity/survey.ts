@@ -19,7 +19,6 @@ import { minimum, pushAll } from '../util/arrays.js'
 /** The metadata of a log directory. Corruption is collected in `findings` instead of being thrown. */
 export interface Survey {
   directory: string
-  catalog: Catalog
   /** Inferred from the segment headers if neither manifest slot is readable. */
   manifest: Manifest
   isManifestRebuilt: boolean
@@ -65,7 +64,6 @@ export async function surveyLog(fs: FileSystem, directory: string): Promise<Surv
   const format = createFormat(manifest.format, manifest.logId)
   return {
     directory,
-    catalog,
     manifest,
     isManifestRebuilt: stored === undefined,
     watermark,
