@@ -5,6 +5,7 @@ import type { SegmentFile } from '../segments/model/segment.js'
 import { openSegment } from '../segments/reading/open-segment.js'
 import { type ScanReport, scanSegment } from '../segments/reading/scan.js'
 import { runWalk } from '../segments/reading/window.js'
+import { withClosing } from '../util/promises.js'
 import { wholeNumber } from './parse.js'
 import { note, print } from './print.js'
 import { type Context, UsageError } from './run.js'
@@ -33,13 +34,10 @@ export async function run(
     await print(json ? `${toJson({ manifest })}\n` : `${fieldsText('manifest', manifest)}\n`, context)
   for (const file of chosen) {
     if (left <= 0) break
-    const opened = await openSegment(nodeFileSystem, file.path)
-    try {
+    await withClosing(await openSegment(nodeFileSystem, file.path), async opened => {
       const report = await runWalk(opened, scanSegment(format, file.header, file))
       for (const line of segmentLines(file, report, json)) if (left-- > 0) await print(`${line}\n`, context)
-    } finally {
-      await opened.close()
-    }
+    })
   }
 }
 

@@ -5,6 +5,7 @@ import type { ConsumerInfo, WalReader } from '../core/types.js'
 import type { FileSystem } from '../file-system/types.js'
 import { inspectWriter } from '../segments/follower/writer-info.js'
 import { CONSUMERS_NAME } from '../segments/model/name.js'
+import { withClosing } from '../util/promises.js'
 
 export type SeekTarget = number | 'start' | 'end'
 
@@ -78,10 +79,7 @@ export function consumerView({
 }
 
 export async function seekConsumer(reader: WalReader<unknown>, name: string, to: SeekTarget): Promise<void> {
-  const consumer = reader.consumer(name)
-  try {
+  await withClosing(reader.consumer(name), async consumer => {
     consumer.seek(to)
-  } finally {
-    await consumer.close()
-  }
+  })
 }

@@ -3,6 +3,7 @@ import { HeaderCache, HeaderCacheEncoder } from '../../codec/metadata/header-cac
 import type { Manifest } from '../../codec/metadata/manifest.js'
 import { readFully } from '../../file-system/transfer.js'
 import type { FileSystem } from '../../file-system/types.js'
+import { withClosing } from '../../util/promises.js'
 import { nextTurn } from '../../util/timers.js'
 import { HEADER_CACHE_NAME, NEW_HEADER_CACHE_NAME } from '../model/name.js'
 import type { Segment } from '../model/segment.js'
@@ -33,12 +34,9 @@ export async function readHeaderCache(
   directory: string,
   { logId, format }: Manifest,
 ): Promise<HeaderCache | undefined> {
-  const file = await fs.open(`${directory}/${HEADER_CACHE_NAME}`, 'read')
-  try {
+  return withClosing(await fs.open(`${directory}/${HEADER_CACHE_NAME}`, 'read'), async file => {
     const memory = allocateMemory(file.initialSize ?? (await file.size()))
     const read = await readFully(file, memory.bytes, memory.bytes.length, 0)
     return read === memory.bytes.length ? HeaderCache.open(memory, logId, format) : undefined
-  } finally {
-    await file.close()
-  }
+  })
 }
