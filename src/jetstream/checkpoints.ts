@@ -7,9 +7,9 @@ import { firstUnprocessed, isPosition } from '../consumers/position.js'
 import type {
   CheckpointReader,
   CheckpointRecord,
-  ConsumableLog,
   LogHistory,
   Position,
+  ReadableLog,
   SharedCheckpointStore,
   StoredCheckpoint,
   StoredFailure,
@@ -437,7 +437,7 @@ function toKey(name: string): string {
 
 /** The consumers of a log. Their checkpoints are stored in its bucket, also by followers. */
 export function consumersOf<T>(
-  log: ConsumableLog<T> & { reader: LogHistory },
+  log: ReadableLog<T> & { reader: LogHistory },
   store: JetStreamCheckpoints,
   clock: Clock,
   logger: Logger,
