@@ -24,7 +24,8 @@ afterEach(() => {
  * Follows the log as another user. The library is loaded before dropping privileges, since that user may not read it.
  */
 const follower = (directory: string, gid: number) => `
-  const { followWal, inspectWal, text } = await import(${JSON.stringify(library)})
+  const { followWal, text } = await import(${JSON.stringify(library)})
+  const { inspectWal } = await import(${JSON.stringify(new URL('admin.js', library))})
   await inspectWal(${JSON.stringify(directory)})
   process.setgroups([])
   process.setgid(${gid})

@@ -43,7 +43,7 @@ describe('a writer in another PID namespace', () => {
   beforeAll(assertBuildIsFresh)
 
   it('is reported by inspectWal()', async () => {
-    const library = new URL('../../dist/index.js', import.meta.url).href
+    const library = new URL('../../dist/admin.js', import.meta.url).href
     const wal = await openBytes(join(directory, 'log'))
     await wal.append('one')
     const program = `

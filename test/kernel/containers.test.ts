@@ -72,7 +72,9 @@ it('distinguishes a live writer in another container from a dead one', async () 
   const library = fromRoot('dist/index.js')
   const inspectFromContainer = () => {
     const program = `import(process.argv[1]).then(m => m.inspectWal(process.argv[2])).then(JSON.stringify).then(console.log)`
-    return JSON.parse(execFileSync('unshare', [...container, '-e', program, library, root], { encoding: 'utf8' }))
+    return JSON.parse(
+      execFileSync('unshare', [...container, '-e', program, fromRoot('dist/admin.js'), root], { encoding: 'utf8' }),
+    )
   }
   await using writer = await startWriter(container, library, root)
   for (const found of [await inspectWal(root), inspectFromContainer()])

@@ -34,7 +34,8 @@ describe('an unusable log path', () => {
     chmodSync(directory, 0o755)
     const library = JSON.stringify(new URL('../../dist/index.js', import.meta.url).href)
     // Load the library before dropping privileges, since that user may not read it.
-    const program = `import(${library}).then(async ({ inspectWal, openWal }) => {
+    const program = `import(${library}).then(async ({ openWal }) => {
+      const { inspectWal } = await import(new URL('admin.js', ${library}))
       await inspectWal(process.argv[1]).catch(() => undefined)
       process.setgroups([])
       process.setgid(65534)

@@ -249,11 +249,11 @@ describe('resume()', () => {
 })
 
 describe('a paused log', () => {
-  it('retries with exponential backoff and logs every tenth failure', async () => {
-    const logged: number[] = []
+  it('retries with exponential backoff and logs every fifth failure', async () => {
+    const logged: string[] = []
     const quiet = () => undefined
-    const warn = (about: object) => 'attempt' in about && logged.push(Number(about.attempt))
-    const logger = { debug: quiet, info: quiet, error: quiet, warn }
+    const record = (level: string) => (about: object) => 'attempt' in about && logged.push(`${level} ${about.attempt}`)
+    const logger = { debug: quiet, info: quiet, warn: record('warn'), error: record('error') }
     const { clock, disk, wal, pending } = await paused({ logger })
     const waits: number[] = []
     for (let attempt = 1; attempt <= 20; attempt++) {
@@ -264,7 +264,7 @@ describe('a paused log', () => {
       expect(await rejected).toBe(attempt)
     }
     expect(waits.slice(0, 8)).toEqual([1000, 2000, 4000, 8000, 16_000, 32_000, 60_000, 60_000])
-    expect(logged).toEqual([0, 10, 20])
+    expect(logged).toEqual(['warn 0', 'error 5', 'error 10', 'error 15', 'error 20'])
     disk.set('ok')
     clock.advance(60_000)
     expect(await pending).toBe(2)
