@@ -35,3 +35,8 @@ describe('small segments and buffers', () => {
   useTuning(SMALL)
   basicSuites(simulatedFixtures({ segmentMaxBytes: 60_000 }))
 })
+
+describe('NDJSON with small segments and buffers', () => {
+  useTuning(SMALL)
+  basicSuites(simulatedFixtures({ format: 'ndjson', segmentMaxBytes: 60_000 }))
+})

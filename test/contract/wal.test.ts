@@ -1,6 +1,4 @@
 import { describe } from 'vitest'
-import { SMALL } from '../helpers/tuning.js'
-import { useTuning } from '../helpers/use-tuning.js'
 import { realFixtures, simulatedFixtures } from './fixture.js'
 import { idleCursorSuite } from './follow-suite.js'
 import { basicSuites, faultSuites, oneKeySuites } from './suites.js'
@@ -14,9 +12,4 @@ describe('real file system', () => {
 describe('simulated disk', () => {
   faultSuites(simulatedFixtures())
   oneKeySuites(simulatedFixtures())
-})
-
-describe('NDJSON with small segments and buffers', () => {
-  useTuning(SMALL)
-  basicSuites(simulatedFixtures({ format: 'ndjson', segmentMaxBytes: 60_000 }))
 })

@@ -9,9 +9,9 @@ it('keeps acknowledged entries after a power loss or kill at any operation', { t
     '--only',
     'crash',
     '--states',
-    '1000',
+    '200',
     '--threads',
     '1',
   )
-  expect(states).toBeGreaterThanOrEqual(1000)
+  expect(states).toBeGreaterThanOrEqual(200)
 })

@@ -3,9 +3,9 @@ import type { Mutant } from '../mutant.js'
 const COMPACTOR = 'src/file-log/rewriting/compactor.ts'
 const REWRITER = 'src/file-log/rewriting/rewriter.ts'
 const STORE = 'src/segments/writing/segment-store.ts'
-const ERASURE = ['test/log/compaction/erasure.test.ts']
-const FAULTS = ['test/log/compaction/faults.test.ts']
-const READERS = ['test/log/compaction/readers.test.ts']
+const ERASURE = ['test/file-log/compaction/erasure.test.ts']
+const FAULTS = ['test/file-log/compaction/faults.test.ts']
+const READERS = ['test/file-log/compaction/readers.test.ts']
 
 export const COMPACTION: readonly Mutant[] = [
   {

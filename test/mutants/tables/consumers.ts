@@ -69,14 +69,14 @@ export const CONSUMERS: readonly Mutant[] = [
     file: 'src/consumers/checkpoint.ts',
     from: 'position.index > this.#current.index',
     to: 'position.index !== this.#current.index',
-    suites: ['test/consumers/checkpoint.test.ts'],
+    suites: ['test/consumers/checkpoint.integration.test.ts'],
   },
   {
     name: 'automatic checkpoints do not stop at the durable index',
     file: 'src/consumers/checkpoint.ts',
     from: 'current.index <= durableIndex',
     to: 'true',
-    suites: ['test/consumers/checkpoint.test.ts'],
+    suites: ['test/consumers/checkpoint.integration.test.ts'],
   },
   {
     name: 'an automatic checkpoint waits its interval after an idle period',

@@ -11,8 +11,8 @@ import { assertBuildIsFresh, fromRoot } from '../../helpers/project.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { until } from '../../helpers/waiting.js'
 
-const writerFile = fromRoot('test/log/follower/writer.mjs')
-const readerFile = fromRoot('test/log/follower/reader.mjs')
+const writerFile = fromRoot('test/file-log/follower/writer.mjs')
+const readerFile = fromRoot('test/file-log/follower/reader.mjs')
 const wait = (ms: number) => new Promise(resolve => setTimeout(resolve, ms))
 
 let root = ''
