@@ -6,15 +6,13 @@ import { setImmediate } from './timers.js'
  * listeners.
  */
 export function emitIsolated(emitter: EventEmitter, name: string, payload: readonly unknown[]): void {
-  for (const listener of emitter.rawListeners(name)) callIsolated(() => Reflect.apply(listener, emitter, payload))
-}
-
-function callIsolated(listener: () => unknown): void {
-  try {
-    listener()
-  } catch (error) {
-    setImmediate(() => {
-      throw error
-    })
+  for (const listener of emitter.rawListeners(name)) {
+    try {
+      Reflect.apply(listener, emitter, payload)
+    } catch (error) {
+      setImmediate(() => {
+        throw error
+      })
+    }
   }
 }
