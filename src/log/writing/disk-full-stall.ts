@@ -20,7 +20,7 @@ const ATTEMPTS_PER_WARNING = 5
 /** Pauses the write queue when storage is full. Retries with backoff and emits 'pause' for each failed attempt. */
 export class DiskFullStall {
   readonly #config: DiskFullStallConfig
-  #error: WalError | undefined
+  error: WalError | undefined
   /** The retry in progress, shared by concurrent resume() calls. */
   #retry: Deferred<void> | undefined
   #attempt = 0
@@ -32,22 +32,18 @@ export class DiskFullStall {
   }
 
   get isPaused(): boolean {
-    return this.#error !== undefined
-  }
-
-  get error(): WalError | undefined {
-    return this.#error
+    return this.error !== undefined
   }
 
   /** False while paused, except during a retry. */
   get mayWrite(): boolean {
-    return this.#error === undefined || this.#retry !== undefined
+    return this.error === undefined || this.#retry !== undefined
   }
 
   pause(error: WalError): void {
     const { name: directory, publisher, logger } = this.#config
-    const attempt = this.#error === undefined ? 0 : ++this.#attempt
-    this.#error = error
+    const attempt = this.error === undefined ? 0 : ++this.#attempt
+    this.error = error
     publisher.publishEvent('pause', { error, attempt })
     const fields = { directory, error, attempt, ...(error.heldBy && { heldBy: error.heldBy }) }
     // A short pause is backpressure. One that lasts needs a person.
@@ -59,7 +55,7 @@ export class DiskFullStall {
 
   /** Retries the head of the queue once. Rejects if there is still no space. */
   retry(): Promise<void> {
-    if (this.#error === undefined) return Promise.resolve()
+    if (this.error === undefined) return Promise.resolve()
     this.#retry ??= deferred()
     const { promise } = this.#retry
     this.#config.runQueue()
@@ -68,14 +64,14 @@ export class DiskFullStall {
 
   /** Ends the pause after a successful write. */
   clear(): void {
-    this.#error = undefined
+    this.error = undefined
     this.#attempt = 0
     this.#finishRetry(undefined)
   }
 
   /** Ends the pause because the queue was discarded. */
   abort(reason: WalError): void {
-    this.#error = undefined
+    this.error = undefined
     this.stopRetrying()
     this.#finishRetry(reason)
   }
