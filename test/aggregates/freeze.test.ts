@@ -77,6 +77,17 @@ test('freezes the state after a history of any length', async () => {
   expect((await lists.load('a')).state.filter(Object.isFrozen)).toHaveLength(100)
 })
 
+test.each<[string, { initial(): unknown; evolve(): unknown }]>([
+  ['evolve', { initial: () => 0, evolve: async () => 1 }],
+  ['evolve', { initial: () => 0, evolve: () => Promise.reject(new Error('unhandled')) }],
+  ['initial', { initial: async () => 0, evolve: () => 1 }],
+])('an async %s fails before anything is appended', async (name, options) => {
+  const wal = await open()
+  const store = aggregates<unknown, number>(wal, options)
+  await expect(store.update('a', () => [1])).rejects.toThrow(`${name}() must be synchronous`)
+  expect(wal.lastIndex).toBe(0)
+})
+
 test("works with Immer's reducers", async () => {
   enableMapSet()
   const initial = () => ({ list: [] as number[], byId: new Map<number, { count: number }>(), ids: new Set<number>() })
