@@ -1,4 +1,6 @@
 // A key-value store that keeps its state in memory, and whose disk use stays proportional to that state.
+import { open, rename, rm } from 'node:fs/promises'
+import { dirname, resolve } from 'node:path'
 import { json, openWal, snapshotStore } from 'walrus-wal'
 
 /** A change without a value deletes its key. */
@@ -32,6 +34,16 @@ export async function openStore(directory: string) {
     changedBytes = -Infinity // Queues no other checkpoint until this one starts.
     queue = queue.then(checkpoint).catch(error => console.error('checkpoint failed:', error))
   }
+  async function copyTo(target: string) {
+    // An unfinished copy could open as an empty store, so it gets its name last.
+    const draft = `${target}.tmp`
+    await rm(draft, { recursive: true, force: true })
+    await snapshotStore(`${draft}/snapshots`).save(wal, applied, state)
+    await wal.backup(`${draft}/log`)
+    await rename(draft, target)
+    const parent = await open(dirname(target))
+    await parent.sync().finally(() => parent.close())
+  }
   async function recover() {
     for await (const { data, index } of wal.replay(applied + 1)) apply(data, index)
     // The empty state is the fallback if the first checkpoint's snapshot is damaged.
@@ -45,8 +57,7 @@ export async function openStore(directory: string) {
     delete: (key: string) => write({ key }),
     /** Runs between checkpoints, so that the copy of the log continues where its snapshot ends. */
     backup(target: string) {
-      const saved = queue.then(() => snapshotStore(`${target}/snapshots`).save(wal, applied, state))
-      const copied = saved.then(() => wal.backup(`${target}/log`))
+      const copied = queue.then(() => copyTo(resolve(target)))
       queue = Promise.allSettled([copied])
       return copied
     },

@@ -1,6 +1,6 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { cpSync, mkdirSync, readdirSync, rmSync, statSync, truncateSync } from 'node:fs'
+import { cpSync, existsSync, mkdirSync, readdirSync, rmSync, statSync, truncateSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { pathToFileURL } from 'node:url'
@@ -119,10 +119,45 @@ it('restores backups that were taken during writes and checkpoints', async () =>
   }
   isDone = true
   await writing
-  await expect(store.backup(join(root, 'backup-0'))).rejects.toMatchObject({ code: 'WAL_IO' })
   await store.close()
   for (const [n, count] of before.entries())
     expect(await lastWrite(join(root, `backup-${n}`))).toBeGreaterThanOrEqual(count)
+})
+
+it('leaves no backup if it is killed during one, and replaces the remains with the next', async () => {
+  const target = join(root, 'backup')
+  const store = await openStore(directory)
+  await writeRange(store, 1, 100)
+  await store.close()
+  const copier = `
+    import { existsSync } from 'node:fs'
+    const [, module, directory, target] = process.argv
+    const store = await (await import(module)).openStore(directory)
+    store.backup(target)
+    while (![target, target + '.tmp'].some(path => existsSync(path + '/snapshots'))) await new Promise(setImmediate)
+    process.kill(process.pid, 'SIGKILL')`
+  const child = spawn(process.execPath, ['--input-type=module', '-e', copier, compiled, directory, target])
+  onTestFinished(() => void child.kill('SIGKILL'))
+  expect(await once(child, 'close')).toEqual([null, 'SIGKILL'])
+  expect(existsSync(target)).toBe(false)
+
+  const reopened = await openStore(directory)
+  await reopened.backup(`${target}/`)
+  await reopened.close()
+  expect(await lastWrite(target)).toBe(100)
+})
+
+it('refuses to replace a backup, and leaves it unchanged', async () => {
+  const target = join(root, 'backup')
+  const store = await openStore(directory)
+  await writeRange(store, 1, 10)
+  await store.backup(target)
+  const files = readdirSync(target, { recursive: true })
+  await writeRange(store, 11, 20)
+  await expect(store.backup(target)).rejects.toThrow(target)
+  await store.close()
+  expect(readdirSync(target, { recursive: true })).toEqual(files)
+  expect(await lastWrite(target)).toBe(10)
 })
 
 it('restores a copy of the log and then the snapshots across one checkpoint, and refuses it after two', async () => {
