@@ -3,6 +3,8 @@ import { finished, pipeline } from 'node:stream/promises'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { internalsOf } from '../../src/core/internals.js'
 import type { FollowLog } from '../../src/file-log/follower.js'
+import { nodeFileSystem } from '../../src/file-system/node.js'
+import type { FileSystem } from '../../src/file-system/types.js'
 import { health, json, type WalOptions } from '../../src/index.js'
 import { systemClock } from '../../src/util/clock.js'
 import { IS_WINDOWS } from '../helpers/platform.js'
@@ -25,6 +27,21 @@ describe.runIf(!IS_WINDOWS).each(ROLES)('%s', role => {
     await Promise.all([unchanged, owned.waitForCommit(1)])
     await owned.truncateAfter(0)
     expect(await failed).toMatchObject({ lost: 'after', firstIndex: 1 })
+  })
+
+  it('returns no erased entry once compact() has resolved', async () => {
+    // Without change events, only the read itself can notice the compaction in time.
+    const watch = vi.spyOn(nodeFileSystem as Required<FileSystem>, 'watch').mockReturnValue(() => undefined)
+    onTestFinished(() => watch.mockRestore())
+    const { wal, owned } = await open()
+    for (const key of ['a', 'b', 'c', 'd']) {
+      const index = await wal.append('secret', { key })
+      await wal.deleteKey(key, 'deleted')
+      await owned.rotate()
+      await wal.get(index)
+      await owned.compact()
+      await walError(wal.get(index), 'WAL_ERASED')
+    }
   })
 
   /** Returns a paused log, and a function that frees space until the test ends. */
