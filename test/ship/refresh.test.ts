@@ -1,7 +1,10 @@
 import { mkdirSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { describe, expect, it, onTestFinished } from 'vitest'
+import { copyFilter } from '../../src/admin/copy-filter.js'
+import { backupWal } from '../../src/admin/index.js'
+import { internalsOf } from '../../src/core/internals.js'
 import { writeFully } from '../../src/file-system/transfer.js'
-import { health } from '../../src/index.js'
+import { followWal, health, text } from '../../src/index.js'
 import {
   type ArchiveRetention,
   directoryStore,
@@ -240,6 +243,55 @@ describe('retention.refreshMs', () => {
       await (await fixture.replicate('/replica', fixture.connect(), image)).close()
       await expectSameLog(await fixture.open({ directory: '/replica', reserveBytes: 0 }, image), wal)
     }
+  })
+
+  /** A replica that has missed a deletion, and the refresh that erases the deleted entries from two older segments. */
+  async function replicaBeforeErasure() {
+    const { fixture, wal, shipper } = await shippedLog({}, options)
+    for (let i = 0; i < 4; i++) {
+      await wal.append('x'.repeat(40_000), { key: i < 2 ? 'other' : 'deleted' })
+      await wal.rotate()
+    }
+    await fill(wal, 1)
+    await shipper.flush()
+    const fs = new SimulatedFileSystem()
+    const replica = await fixture.replicate('/replica', fixture.connect(), fs)
+    await replica.close()
+    const deletion = await wal.deleteKey('deleted', '')
+    await shipper.flush()
+    await wal.compact()
+    fixture.clock.advance(DAY_MS)
+    await shipper.close()
+    const update = async () => (await fixture.replicate('/replica', fixture.connect(), fs)).close()
+    return { fixture, fs, deletion, update }
+  }
+
+  it('gives a replica a deletion before its stubs, wherever the update is interrupted', async () => {
+    const { fixture, fs, deletion, update } = await replicaBeforeErasure()
+    const images: SimulatedFileSystem[] = []
+    fs.onOperation = ({ kind }) => void (kind === 'rename' && images.push(fs.crashImage({ seed: images.length })))
+    await update()
+    let erased = 0
+    for (const fileSystem of images) {
+      await backupWal('/replica', '/backup', { fileSystem })
+      const copy = await fixture.open({ directory: '/backup' }, fileSystem)
+      if ((await copy.get(3).catch(error => error.code)) !== 'WAL_ERASED') continue
+      erased++
+      expect(copy.lastIndex).toBe(deletion)
+    }
+    expect(erased).toBeGreaterThan(0)
+  })
+
+  it('fails a copy of a replica that receives stubs in the meantime', async () => {
+    const { fs, update } = await replicaBeforeErasure()
+    const follower = await followWal('/replica', { fileSystem: fs, encoding: text() })
+    onTestFinished(() => follower.close())
+    const { log } = internalsOf(follower)!
+    const filter = await copyFilter(log, log.lastIndex, async () => [])
+    await update()
+    await log.refresh!()
+    const stubs = await log.cursor({ from: 3, to: 3, live: false, withErased: true }).next()
+    await expect(filter(stubs!)).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
   })
 })
 
