@@ -34,7 +34,39 @@ const script = `
   await wal.close()
 `
 
-it.skipIf(process.platform === 'win32')('keeps the log open while descriptors briefly run out', () => {
+/** Rotates with one free descriptor, and then with none for longer than one system call is retried. */
+const rotation = `
+  import fs from 'node:fs'
+  import { openWal } from ${JSON.stringify(pathToFileURL(fromRoot('dist/index.js')).href)}
+  const wal = await openWal(process.argv[1])
+  await wal.append('a')
+  const taken = []
+  const takeAll = () => {
+    try {
+      for (;;) taken.push(fs.openSync('/dev/null'))
+    } catch {}
+  }
+  takeAll()
+  fs.closeSync(taken.pop())
+  await wal.rotate()
+  await wal.append('b')
+  const { close } = fs
+  fs.close = (fd, done) => close(fd, error => {
+    fs.close = close
+    takeAll()
+    setTimeout(() => taken.forEach(fd => fs.closeSync(fd)), 2500)
+    done(error)
+  })
+  for (const fd of taken.splice(0)) fs.closeSync(fd)
+  await wal.rotate()
+  console.log(wal.status, wal.segments().length, taken.length > 0)
+  await wal.close()
+`
+
+it.skipIf(process.platform === 'win32').each([
+  ['a compaction', script, 'open 2 true\n'],
+  ['a rotation', rotation, 'open 3 true\n'],
+])('keeps the log open while descriptors briefly run out during %s', (_, script, expected) => {
   assertBuildIsFresh()
   const directory = tempDirectory('descriptors')
   onTestFinished(() => rmSync(directory, { recursive: true }))
@@ -43,5 +75,5 @@ it.skipIf(process.platform === 'win32')('keeps the log open while descriptors br
     encoding: 'utf8',
     timeout: 60_000,
   })
-  expect(stdout, stderr).toBe('open 2 true\n')
+  expect(stdout, stderr).toBe(expected)
 })
