@@ -81,8 +81,15 @@ function hasMagic(block: Uint8Array, magic: string): boolean {
   return true
 }
 
+/** Copying a 4 KiB block under existing views is cheaper than creating two views per block. */
+const page = new Uint8Array(4096)
+const beforeCrc = page.subarray(0, CRC_OFFSET)
+const afterCrc = page.subarray(RESERVED_OFFSET)
+
 function blockCrc(block: Uint8Array): number {
-  return crc32OfAll(block.subarray(RESERVED_OFFSET), crc32(block, 0, CRC_OFFSET))
+  if (block.length !== page.length) return crc32(block, RESERVED_OFFSET, block.length, crc32(block, 0, CRC_OFFSET))
+  page.set(block)
+  return crc32OfAll(afterCrc, crc32OfAll(beforeCrc))
 }
 
 function viewOf(block: Uint8Array): DataView {

@@ -135,11 +135,13 @@ export function decodeSegmentHeader(bytes: Buffer): HeaderOutcome {
 
 /** The inverse of `putHeaderFields()`. Reads only the bytes in the range of `HEADER_FIELDS`. */
 export function getHeaderFields(block: Buffer): SegmentHeader {
-  const u64 = (at: number): number => getU64(block, at)
-  const flags = block.readUInt32LE(AT.flags)
+  // This runs once per segment at startup, before the JIT can inline the checks in Buffer's read methods.
+  const view = new DataView(block.buffer, block.byteOffset)
+  const u64 = (at: number): number => Number(view.getBigUint64(at, true))
+  const flags = view.getUint32(AT.flags, true)
   const begins = (flags & FLAG_BEGINS) !== 0
-  const producerBytes = block.readUInt32LE(AT.producerBytes)
-  const nameBytes = Math.min(block.readUInt32LE(AT.encodingLength), ENCODING_NAME_MAX_BYTES)
+  const producerBytes = view.getUint32(AT.producerBytes, true)
+  const nameBytes = Math.min(view.getUint32(AT.encodingLength, true), ENCODING_NAME_MAX_BYTES)
   return {
     version: LATEST_VERSION,
     logId: block.toString('hex', AT.logId, AT.logId + 16),
@@ -152,31 +154,31 @@ export function getHeaderFields(block: Buffer): SegmentHeader {
     maxEntryBytes: u64(AT.maxEntry),
     maxBatchBytes: u64(AT.maxBatch),
     salt: block.toString('hex', AT.salt, AT.salt + 16),
-    createdAt: block.readDoubleLE(AT.createdAt),
+    createdAt: view.getFloat64(AT.createdAt, true),
     publishedEnd: u64(AT.publishedEnd),
     publishedLastIndex: u64(AT.publishedLast),
     begins,
     gap: (flags & FLAG_GAP) === 0 ? undefined : { firstIndex: u64(AT.gapFirst), lastIndex: u64(AT.gapLast) },
-    predecessor: begins ? undefined : decodePredecessor(block),
-    producers: producerBytes === 0 ? undefined : { bytes: producerBytes, crc: block.readUInt32LE(AT.producerCrc) },
+    predecessor: begins ? undefined : decodePredecessor(view, u64),
+    producers: producerBytes === 0 ? undefined : { bytes: producerBytes, crc: view.getUint32(AT.producerCrc, true) },
     hasKeys: (flags & FLAG_KEYS) === 0 ? undefined : true,
     isContinuation: (flags & FLAG_CONTINUATION) === 0 ? undefined : true,
   }
 }
 
 /** Property order matches `predecessorOf`, so that a cached NDJSON header serializes to the same line. */
-function decodePredecessor(block: Buffer): Predecessor {
+function decodePredecessor(view: DataView, u64: (at: number) => number): Predecessor {
   const at = AT.predecessor
   return {
-    id: getU64(block, at),
-    endOffset: getU64(block, at + 8),
-    lastIndex: getU64(block, at + 16),
-    commitCrc: block.readUInt32LE(at + 24),
-    minTimestamp: block.readDoubleLE(at + 32),
-    maxTimestamp: block.readDoubleLE(at + 40),
-    lastTerm: getU64(block, at + 56),
-    epochOffset: getU64(block, AT.epochOffset),
-    sealedAt: block.readDoubleLE(at + 48),
+    id: u64(at),
+    endOffset: u64(at + 8),
+    lastIndex: u64(at + 16),
+    commitCrc: view.getUint32(at + 24, true),
+    minTimestamp: view.getFloat64(at + 32, true),
+    maxTimestamp: view.getFloat64(at + 40, true),
+    lastTerm: u64(at + 56),
+    epochOffset: u64(AT.epochOffset),
+    sealedAt: view.getFloat64(at + 48, true),
   }
 }
 
