@@ -45,3 +45,39 @@ describe('stats().erasureLagMs', () => {
     expect(counting.bytes(/^read/)).toBe(0)
   })
 })
+
+describe('opening a keyed log with many segments', () => {
+  async function manySegments(count: number): Promise<SimulatedFileSystem> {
+    const fs = new SimulatedFileSystem()
+    await using wal = await openLog(fs)
+    for (let i = 0; i < count; i++) {
+      await wal.append('x', { key: `${i}` })
+      await wal.rotate()
+    }
+    return fs
+  }
+
+  it('does not wait for old key tables, and still checks versions against them', async () => {
+    const bytes = []
+    for (const count of [20, 40]) {
+      const counting = new CountingFileSystem(await manySegments(count))
+      await using wal = await openLog(counting.fileSystem)
+      bytes.push(counting.bytes(/^read.*\.keys$/))
+      await expect(wal.append('y', { key: '0', expectedVersion: 0 })).rejects.toMatchObject({ actual: 1 })
+    }
+    expect(bytes[0]).toBeGreaterThan(0)
+    expect(bytes[1]).toBe(bytes[0])
+  })
+
+  it('rebuilds a missing old table, so that no append has to', async () => {
+    const fs = await manySegments(20)
+    const { path } = await openLog(fs).then(wal => wal.close().then(() => wal.segments()[0]!))
+    await fs.unlink(path.replace('.wal', '.keys'))
+    const counting = new CountingFileSystem(fs)
+    await using wal = await openLog(counting.fileSystem)
+    counting.clear()
+    const appended = wal.append('y', { key: '0', expectedVersion: 1 })
+    expect(counting.bytes(/^read.* segment/)).toBe(0)
+    await appended
+  })
+})
