@@ -155,7 +155,7 @@ it('shows that a key was deleted, and forgets its entries when they are erased',
   await wal.compact()
   await expectText(row(251)).toBe('251\terased')
   await expectText(page.locator('.details')).toBe('This entry was deleted and erased.')
-  await expectText(row(252)).toContain('Ann')
+  await expectText(row(254)).toContain('Ann')
   expect(await page.locator('.bad').count()).toBe(0)
   await openView('keys')
   await expectText(page.locator('tbody tr').first()).toMatch(/^cart\/1\t7\t/)

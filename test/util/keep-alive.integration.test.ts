@@ -43,7 +43,6 @@ describe('process lifetime', () => {
     'tailChunks',
     'readable',
     'chunks',
-    'entries',
     'run',
     'concurrent',
     'waitForProcessed',

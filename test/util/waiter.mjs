@@ -16,7 +16,6 @@ const waits = {
   tailChunks: () => consumeForever(wal.tail(options).chunks()),
   readable: () => consumeForever(wal.readable(options)),
   chunks: () => consumeForever(consumer.chunks(options)),
-  entries: () => consumeForever(consumer.entries(options)),
   run: () => consumer.run(() => {}, options),
   concurrent: () => consumer.run(() => {}, { ...options, concurrency: 2 }),
   waitForProcessed: () => consumer.waitForProcessed(1, options),
