@@ -51,7 +51,8 @@ const LABELS: Record<Kind, string> = {
 const kinds = (Object.keys(LABELS) as Kind[]).filter(kind => values.only === undefined || values.only === kind)
 
 const isReplay = values.at !== undefined || values.fault !== undefined
-process.exitCode = (await (isReplay ? replay() : search())) ? 0 : 1
+// A replay that fails leaves its log open, and a tail would keep the process alive.
+process.exit((await (isReplay ? replay() : search())) ? 0 : 1)
 
 async function replay(): Promise<boolean> {
   const workload = WORKLOADS.find(({ name }) => name === values.workload)
