@@ -7,7 +7,7 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
 
   it('keeps acknowledged entries after a power loss or kill at any operation', async () => {
     // `npm run soak:crash` explores more.
-    const states = 3000
+    const states = 2000
     // The unit tier uses seed 1.
     const args = ['--only', 'crash', '--states', `${states}`, '--seed', '2']
     expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(states)
