@@ -19,12 +19,13 @@ it('reverse replay reads less than 1.6 times the size of the log', async () => {
   })
   for (let n = 0; n < 60; n++) await wal.appendBatch(Array.from({ length: 1000 }, () => Buffer.alloc(200, n)))
   await wal.sync()
-  const { usedBytes } = wal.stats()
   counting.clear()
   let count = 0
   for await (const chunk of wal.replay({ reverse: true }).chunks()) count += chunk.length
   expect(count).toBe(60_000)
-  expect(counting.bytes(/^read/), counting.toString()).toBeLessThan(1.6 * usedBytes)
-  expect(counting.calls(/^read/), counting.toString()).toBeLessThan(300)
+  // Taken before stats(), whose first call searches the newest segments for deletions.
+  const [bytesRead, reads, calls] = [counting.bytes(/^read/), counting.calls(/^read/), counting.toString()]
+  expect(bytesRead, calls).toBeLessThan(1.6 * wal.stats().usedBytes)
+  expect(reads, calls).toBeLessThan(300)
   await wal.close()
 })
