@@ -1,7 +1,7 @@
 import type { Mutant } from '../mutant.js'
 
 const FILE = 'test/segments/reading/compressed-file.test.ts'
-const INTEGRITY = 'test/integrity/compressed.test.ts'
+const INTEGRITY = 'test/integrity/compressed.integration.test.ts'
 const LOG = 'test/file-log/compression.integration.test.ts'
 
 export const COMPRESSION: readonly Mutant[] = [

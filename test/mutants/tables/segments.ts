@@ -286,7 +286,7 @@ export const SEGMENTS: readonly Mutant[] = [
     file: 'src/segments/writing/watermark-writer.ts',
     from: "if (when === 'soon' && idleMs >= IDLE_MS) return this.#write()",
     to: 'return this.#write()',
-    suites: ['test/guard/calls.test.ts', 'test/file-log/follower/follow.test.ts'],
+    suites: ['test/guard/calls.integration.test.ts', 'test/file-log/follower/follow.test.ts'],
   },
   {
     name: 'unpublished commits are shown without a sync',
@@ -314,14 +314,14 @@ export const SEGMENTS: readonly Mutant[] = [
     file: 'src/segments/catalog/index-file.ts',
     from: 'return crc32OfAll(bytes) === crc ? bytes : undefined',
     to: 'return bytes',
-    suites: ['test/file-log/reading/segment-index.test.ts'],
+    suites: ['test/file-log/reading/segment-index.integration.test.ts'],
   },
   {
     name: 'orphan index files are kept',
     file: 'src/segments/recovery/orphans.ts',
     from: 'return segments[at]?.name !== segment',
     to: 'return false',
-    suites: ['test/file-log/reading/segment-index.test.ts'],
+    suites: ['test/file-log/reading/segment-index.integration.test.ts'],
   },
   {
     name: 'the header cache is not checked against its newest segment',
