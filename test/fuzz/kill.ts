@@ -92,13 +92,22 @@ async function runChild(job: Job): Promise<void> {
   assert(code === 0 || signal === 'SIGKILL', `program ${job.program.id} exited with ${code ?? signal}:\n${output}`)
 }
 
-/** A follower must see consecutive entries and no corruption, whatever happens to the writer. */
+/** A follower must see every entry that is not erased, in order, and no corruption, whatever happens to the writer. */
 async function follow(directory: string, signal: AbortSignal): Promise<void> {
   try {
     await using follower = await followWal(directory, { encoding: text(), waitForLog: true, signal })
     let next: number | undefined
-    for await (const { index } of follower.tail({ signal })) {
-      assert.equal(index, next ?? index, 'a follower skipped or repeated an entry')
+    for await (const { index, data } of follower.tail({ signal })) {
+      assert(index >= (next ?? index), 'a follower repeated an entry')
+      for (let skipped = next ?? index; skipped < index; skipped++) {
+        const isErased = await follower.get(skipped).then(
+          () => false,
+          error => error.code === 'WAL_ERASED' || Promise.reject(error),
+        )
+        // After a tail truncation, other entries can have both indexes.
+        if (!isErased && (await follower.get(index)).data !== data) return
+        assert(isErased, `a follower skipped entry ${skipped}`)
+      }
       next = index + 1
     }
   } catch (error) {

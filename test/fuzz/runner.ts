@@ -898,7 +898,9 @@ class Runner {
     const isUnread = (entry: ModelEntry): boolean =>
       entry.index >= Math.max(tail.nextIndex, wal.firstIndex) &&
       !model.mayBeErased(entry.index) &&
-      (key === undefined || (entry.key === key && (entry.version || Infinity) >= firstVersionOf(model.entries, key)))
+      (key === undefined || (entry.key === key && (entry.version || Infinity) >= firstVersion()))
+    // A write stream's deletion can commit before the model has it.
+    const firstVersion = () => firstVersionOf([...model.entries, ...this.#streamed], key)
     const [isOvertaken, isReadError] = [this.#deletionCheck(key), this.#readErrors()]
     const tail = { nextIndex: from, expected: () => model.entries.find(isUnread) }
     let previous: Entry<string> | undefined
