@@ -21,7 +21,9 @@ const script = `
       const taken = []
       try {
         for (;;) taken.push(fs.openSync('/dev/null'))
-      } catch {}
+      } catch {
+        // EMFILE ends the loop: every descriptor is taken.
+      }
       shortages++
       setTimeout(() => taken.forEach(fd => fs.closeSync(fd)), 20)
       done(error)
@@ -44,7 +46,9 @@ const rotation = `
   const takeAll = () => {
     try {
       for (;;) taken.push(fs.openSync('/dev/null'))
-    } catch {}
+    } catch {
+      // EMFILE ends the loop: every descriptor is taken.
+    }
   }
   takeAll()
   fs.closeSync(taken.pop())
