@@ -19,14 +19,14 @@ export async function copyFilter(
 ): Promise<OmitDeleted> {
   const omit = omitDeleted(log, lastIndex)
   const { erasures } = log
-  await log.refresh?.()
+  await log.follower?.refresh()
   const endAtStart = log.committedIndex
   let noLaterDeletion: Promise<void> | undefined
   let processedIndex = 0
   return async entries => {
     const intact = entries.filter(entry => !isErased(entry))
     if (intact.length < entries.length) {
-      await log.refresh?.()
+      await log.follower?.refresh()
       if (log.erasures !== erasures)
         throw new WalError(
           'WAL_TRUNCATED',

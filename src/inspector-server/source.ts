@@ -1,5 +1,5 @@
 import { inspectConsumers } from '../consumers/inspect.js'
-import { internalsOf } from '../core/internals.js'
+import { canAppend, internalsOf } from '../core/internals.js'
 import type { WriterInfo } from '../core/report-types.js'
 import type { ConsumerInfo, WalReader } from '../core/types.js'
 import type { FileSystem } from '../file-system/types.js'
@@ -28,7 +28,7 @@ export interface InspectedLog {
 }
 
 export function inspectedLog(reader: WalReader<unknown>): InspectedLog {
-  const isWriter = 'append' in reader
+  const isWriter = canAppend(reader)
   const fs = internalsOf(reader)!.fileSystem as FileSystem | undefined
   const writer = async (): Promise<WriterInfo> => {
     if (!isWriter) return fs === undefined ? { state: 'unknown' } : inspectWriter(fs, reader.directory)

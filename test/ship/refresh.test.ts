@@ -289,7 +289,7 @@ describe('retention.refreshMs', () => {
     const { log } = internalsOf(follower)!
     const filter = await copyFilter(log, log.lastIndex, async () => [])
     await update()
-    await log.refresh!()
+    await log.follower!.refresh()
     const stubs = await log.cursor({ from: 3, to: 3, live: false, withErased: true }).next()
     await expect(filter(stubs!)).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
   })

@@ -1,4 +1,5 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import { canAppend } from '../../core/internals.js'
 import type { DropInfo, WalEvents, WalReader } from '../../core/types.js'
 import { checkArgument, rules } from '../../core/validate.js'
 import { METRICS, type MetricName } from './list.js'
@@ -34,7 +35,7 @@ export function recordEvents(wal: WalReader<unknown>, { observe, count }: Metric
   wal.on('commit', onCommit)
   for (const [event, listener] of Object.entries(counters)) wal.on(event as keyof typeof counters, listener)
   // A follower must not report the syncs of a writer in the same process.
-  if ('append' in wal) subscribe('walrus:sync', onSync)
+  if (canAppend(wal)) subscribe('walrus:sync', onSync)
   return () => {
     wal.off('commit', onCommit)
     for (const [event, listener] of Object.entries(counters)) wal.off(event as keyof typeof counters, listener)

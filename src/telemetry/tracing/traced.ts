@@ -1,4 +1,5 @@
 import { context, type Span, SpanKind, type Tracer, trace } from '@opentelemetry/api'
+import { canAppend } from '../../core/internals.js'
 import type {
   AppendOptions,
   ConsumerOptions,
@@ -56,8 +57,7 @@ export function traced<W extends ReadableWal<unknown>>(wal: W, options: TraceOpt
   const { directory } = wal
   const consumer = (name: string, callOptions?: ConsumerOptions<unknown>) =>
     tracedConsumer(reader.consumer(name, callOptions), { tracer, directory })
-  const isWriter = typeof (wal as unknown as Partial<Wal<unknown>>).append === 'function'
-  const writing = isWriter ? new TracedAppends(wal as unknown as Wal<unknown, never>, options).methods() : {}
+  const writing = canAppend(wal) ? new TracedAppends(wal as unknown as Wal<unknown, never>, options).methods() : {}
   return withOverrides(reader, { consumer, ...writing } as Partial<WalReader<unknown>>) as ReadableWal<unknown> as W
 }
 

@@ -95,7 +95,7 @@ export const COMPACTION: readonly Mutant[] = [
   {
     name: 'compaction hides a head truncation from a follower',
     file: 'src/file-log/reading/file-cursor.ts',
-    from: 'await this.log.refresh()',
+    from: 'await this.log.follower.refresh()',
     to: 'await undefined',
     suites: READERS,
   },
