@@ -6,4 +6,6 @@ export interface Mutant {
   from: string
   to: string
   suites: readonly string[]
+  /** Runs only the tests whose full name matches this regular expression, so that a large suite takes seconds. */
+  tests?: string
 }
