@@ -1,0 +1,55 @@
+/* Finds the records that a stream passes to `onInvalid`. */
+import { producerBytes } from '../codec/record/producer-state.js'
+import type { SizeLimits } from '../core/backend.js'
+import { metadataBytes } from '../core/entry.js'
+import { messageOf, WalError } from '../core/errors.js'
+import type { EntryInput } from '../core/types.js'
+
+const RECORD_ERRORS: readonly unknown[] = ['WAL_INVALID_ENTRY', 'WAL_ENTRY_TOO_LARGE', 'WAL_BATCH_TOO_LARGE']
+
+/** No format needs more bytes than this on disk for one byte of a key, a producer or headers. */
+const METADATA_GROWTH = 8
+
+/** Returns the error for `onInvalid` if the record itself is at fault. Rethrows any other error. */
+export function recordError(thrown: unknown): WalError {
+  const code = (thrown as { code?: unknown } | undefined)?.code
+  if (RECORD_ERRORS.includes(code)) return thrown as WalError
+
+  // A number for a text() log, or as a key, is a TypeError for append(). In a stream, it is one more bad record.
+  if (code === 'ERR_INVALID_ARG_TYPE') return new WalError('WAL_INVALID_ENTRY', messageOf(thrown), { cause: thrown })
+  throw thrown
+}
+
+/**
+ * Throws if the log would reject the batch for its size. The log's own check comes too late for `onInvalid`: a producer
+ * has counted the chunk by then, and the owner of a shared log refuses every later chunk of the stream.
+ */
+export function assertBatchFits(
+  entries: readonly EntryInput<Uint8Array>[],
+  producerId: string | undefined,
+  { maxEntryBytes, maxBatchBytes, retention }: SizeLimits,
+): void {
+  let batchBytes = 0
+  let diskBytes = 0
+  for (let i = 0; i < entries.length; i++) {
+    const entry = entries[i]!
+    const hasProducer = producerId !== undefined && i === entries.length - 1
+    const extraBytes = metadataBytes(entry) + (hasProducer ? producerBytes({ id: producerId }) : 0)
+    const bytes = entry.data.length + extraBytes
+    if (bytes > maxEntryBytes) throw tooLarge(1, bytes, `maxEntryBytes (${maxEntryBytes})`)
+
+    batchBytes += bytes
+    if (retention !== undefined) diskBytes += retention.diskBytes(entry.data) + METADATA_GROWTH * extraBytes
+  }
+
+  if (entries.length > 1 && batchBytes > maxBatchBytes)
+    throw tooLarge(entries.length, batchBytes, `maxBatchBytes (${maxBatchBytes})`)
+  if (retention !== undefined && diskBytes > retention.maxBytes / 2)
+    throw tooLarge(entries.length, diskBytes, `half of retention.maxBytes (${retention.maxBytes})`)
+}
+
+function tooLarge(entries: number, bytes: number, limit: string): WalError {
+  const problem = `needs ${bytes} bytes, which exceeds ${limit}. Raise the option, or send less data at once.`
+  if (entries === 1) return new WalError('WAL_ENTRY_TOO_LARGE', `The entry ${problem}`)
+  return new WalError('WAL_BATCH_TOO_LARGE', `The batch ${problem}`)
+}
