@@ -105,17 +105,20 @@ test('decides again if truncateBefore() lets another entry reuse the version', a
 test.each([
   [undefined, 50],
   [0, 1],
-])('with expectedVersion %s, gives up after %i conflicts', async (expectedVersion, attempts) => {
-  const { wal, store } = await setup()
-  const decide = () => {
-    wal.submit({ id: 'other' }, { key: 'a' })
-    return [{ id: 'x' }]
-  }
-  await walError(store.update('a', decide, { expectedVersion }), 'WAL_WRONG_EXPECTED_VERSION')
-  expect(wal.lastIndex).toBe(attempts)
-})
+])(
+  'with expectedVersion %s, gives up after %i conflicts that decide() causes itself',
+  async (expectedVersion, attempts) => {
+    const { wal, store } = await setup()
+    const decide = () => {
+      wal.submit({ id: 'other' }, { key: 'a' })
+      return [{ id: 'x' }]
+    }
+    await walError(store.update('a', decide, { expectedVersion }), 'WAL_WRONG_EXPECTED_VERSION')
+    expect(wal.lastIndex).toBe(attempts)
+  },
+)
 
-test('command() gives up after 50 conflicts', async () => {
+test('command() gives up after 50 conflicts that its function causes itself', async () => {
   const { wal, store } = await setup()
   const result = command(wal, async ({ load, append }) => {
     append('b', { id: await load(store, 'a') })
@@ -148,9 +151,9 @@ test('command() reports WAL_OUTCOME_UNKNOWN for an abort after its batch was sub
 
 test('does not retry WAL_OUTCOME_UNKNOWN, and then sees the stored events', async () => {
   const { wal, store } = await setup()
-  const appendBatch = wal.appendBatch.bind(wal)
-  vi.spyOn(wal, 'appendBatch').mockImplementationOnce(async (events, options) => {
-    await appendBatch(events, options)
+  const appendEntries = wal.appendEntries.bind(wal)
+  vi.spyOn(wal, 'appendEntries').mockImplementationOnce(async (entries, options) => {
+    await appendEntries(entries, options)
     throw new WalError('WAL_OUTCOME_UNKNOWN', 'No answer.')
   })
   await walError(
