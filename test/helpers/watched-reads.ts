@@ -37,6 +37,12 @@ export class WatchedReads {
     })
   }
 
+  /** Lets new reads pass. Those that are blocked already wait until the returned function is called. */
+  holdOnlyPending(): () => void {
+    this.#gate = undefined
+    return this.#open!
+  }
+
   release(): void {
     this.#open?.()
     this.#gate = undefined

@@ -1,7 +1,8 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { Window } from '../../../src/codec/bytes/memory.js'
 import type { Entry, EntryMetadata } from '../../../src/core/types.js'
 import { EntryCache } from '../../../src/file-log/reading/entry-cache.js'
+import { OffsetTables } from '../../../src/file-log/reading/offset-tables.js'
 import { followWal, json, text } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { nextTurn } from '../../../src/util/timers.js'
@@ -10,6 +11,8 @@ import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, directory, type LogOptions, openBytes, openLog } from '../../helpers/open-log.js'
 import { flipBit, segmentsIn } from '../../helpers/small-log.js'
 import { useTuning } from '../../helpers/use-tuning.js'
+import { until } from '../../helpers/waiting.js'
+import { WatchedReads } from '../../helpers/watched-reads.js'
 
 useTuning({ cachePageBytes: 1024 })
 const track = closeAfterEach()
@@ -131,7 +134,7 @@ describe.each(['binary', 'ndjson'] as const)('cached reads, %s', format => {
   })
 })
 
-it('verifies a cached entry, and reads the file if it is damaged', async ({ onTestFinished }) => {
+it('verifies a cached entry, and reads the file if it is damaged', async () => {
   const wal = track(await openLog())
   await wal.append('intact')
   wal.getSync(1)
@@ -156,4 +159,51 @@ it('gives the caller no view of a cache or a read buffer', async () => {
   const decoded = track(await openLog(undefined, { encoding: json({ upcast }) }))
   await decoded.append(1)
   expect([decoded.getSync(1).data, decoded.getSync(1).data]).toEqual(['no bytes', 'no bytes'])
+})
+
+it('gives each get() of a cached binary entry its own payload', async () => {
+  const wal = track(await openBytes(undefined, { inlineIo: true, clock: new ManualClock() }))
+  await wal.append('first')
+  wal.getSync(1)
+
+  const [kept, modified] = [await wal.get(1), await wal.get(1)]
+  modified.data.fill(0)
+  expect(String(kept.data)).toBe('first')
+})
+
+it('does not cache an entry whose read completes after it was truncated', async () => {
+  const reads = new WatchedReads(new SimulatedFileSystem())
+  const wal = track(await openLog(reads.fileSystem, { inlineIo: false }))
+  await wal.appendBatch(['kept', 'old'])
+
+  reads.hold()
+  const overtaken = wal.get(2).catch(() => undefined)
+  await until(() => reads.pending === 1)
+  const finishRead = reads.holdOnlyPending()
+  await wal.truncateAfter(1)
+  await wal.append('new')
+  finishRead()
+  await overtaken
+
+  expect(wal.getSync(2).data).toBe('new')
+})
+
+it('shares readCacheBytes with the offset tables', async () => {
+  const add = vi.spyOn(EntryCache.prototype, 'add')
+  const locate = vi.spyOn(OffsetTables.prototype, 'locate')
+  onTestFinished(() => void vi.restoreAllMocks())
+  const readCacheBytes = 80_000
+  const wal = track(await openLog(undefined, { readCacheBytes }))
+  for (let segment = 0; segment < 4; segment++) {
+    await wal.appendBatch(Array(250).fill('x'.repeat(100)))
+    await wal.rotate()
+  }
+
+  for (const index of range(1, 1000)) wal.getSync(index)
+
+  const entries = add.mock.contexts.at(-1) as EntryCache
+  const tables = locate.mock.contexts.at(-1) as OffsetTables
+  expect(Math.min(entries.bytes, tables.bytes)).toBeGreaterThan(4000)
+  // A quarter is set aside for the tail cache.
+  expect(entries.bytes + tables.bytes).toBeLessThanOrEqual(readCacheBytes * 0.75)
 })

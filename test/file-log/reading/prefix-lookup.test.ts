@@ -1,8 +1,10 @@
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { StoredKeyTable } from '../../../src/codec/metadata/key-table.js'
 import type { Chunk, ReadOptions, WalReader } from '../../../src/core/types.js'
+import { PrefixLookup } from '../../../src/file-log/reading/prefix-lookup.js'
 import { followWal, text } from '../../../src/index.js'
 import { keyTableName } from '../../../src/segments/model/name.js'
+import type { Segment } from '../../../src/segments/model/segment.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { CountingFileSystem } from '../../guard/counting-file-system.js'
 import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'
@@ -125,4 +127,22 @@ describe('replay({ keyPrefix })', () => {
     await expect(read(wal, { from: 1 })).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
     await deleting
   })
+})
+
+// A follower replaces a segment without a truncation when it learns that recovery has moved entries out of it.
+it('PrefixLookup asks for a scan if its segment leaves the log during the listing', async () => {
+  const segment = { firstIndex: 1, lastIndex: 100 } as Segment
+  const side = { state: { segments: [segment] }, getAll: async () => [], confirmStubs: async () => [] }
+  const keyIndex = { indexesByPrefix: async () => [] }
+  const lookUp = () =>
+    new PrefixLookup(side as never, keyIndex as never, Buffer.from('order-')).next({
+      segment,
+      index: 1,
+      lastIndex: 100,
+    })
+  expect(await lookUp()).toEqual({ stored: [], lastIndex: 100 })
+
+  const pending = lookUp()
+  side.state.segments = []
+  expect(await pending).toBeUndefined()
 })

@@ -1,0 +1,28 @@
+import { expect, it, onTestFinished } from 'vitest'
+import { ProducerReader } from '../../../src/segments/reading/producers.js'
+import { openStore } from '../../../src/segments/recovery/open-store.js'
+import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { openLog } from '../../helpers/open-log.js'
+import { storeContext } from '../../helpers/store.js'
+
+// The writer publishes this result as the producers at the recovery start. An older state would admit duplicates.
+it('ProducerReader.peek() returns only a state that includes the whole segment', async () => {
+  const fs = new SimulatedFileSystem()
+  const wal = await openLog(fs)
+  for (const sequence of [1, 2, 3]) await wal.append('entry', { producer: { id: 'source', sequence } })
+  await wal.close()
+  const { store } = await openStore(storeContext(fs, { encoding: 'text' }))
+  onTestFinished(() => store.close(false))
+  const { active } = store
+  const reader = new ProducerReader(fs, store.format)
+  const readUpTo = (index: number) => reader.readSync(active, index, scanner => scanner.readMore(active))
+
+  reader.begin(active, new Map())
+  expect(reader.peek(active), 'nothing is read').toBeUndefined()
+
+  readUpTo(2)
+  expect(reader.peek(active), 'the last entry is read but not applied').toBeUndefined()
+
+  readUpTo(3)
+  expect(reader.peek(active)?.get('source')?.sequence).toBe(3n)
+})
