@@ -1,4 +1,5 @@
 import type { Mutant } from './mutant.js'
+import { CACHES } from './tables/caches.js'
 import { CODEC } from './tables/codec.js'
 import { COMPACTION } from './tables/compaction.js'
 import { COMPRESSION } from './tables/compression.js'
@@ -7,6 +8,7 @@ import { FILE_SYSTEM } from './tables/file-system.js'
 import { INTEGRITY } from './tables/integrity.js'
 import { INVARIANTS } from './tables/invariants.js'
 import { JETSTREAM } from './tables/jetstream.js'
+import { KEY_CURSOR } from './tables/key-cursor.js'
 import { KEYS } from './tables/keys.js'
 import { LOG } from './tables/log.js'
 import { READING } from './tables/reading.js'
@@ -16,6 +18,7 @@ import { STREAMS } from './tables/streams.js'
 import { WRITING } from './tables/writing.js'
 
 export const MUTANTS: readonly Mutant[] = [
+  ...CACHES,
   ...CODEC,
   ...COMPRESSION,
   ...COMPACTION,
@@ -24,6 +27,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...FILE_SYSTEM,
   ...INVARIANTS,
   ...JETSTREAM,
+  ...KEY_CURSOR,
   ...KEYS,
   ...LOG,
   ...READING,

@@ -337,4 +337,18 @@ export const SEGMENTS: readonly Mutant[] = [
     to: '',
     suites: ['test/segments/catalog/header-cache.integration.test.ts'],
   },
+  {
+    name: 'recovery from the watermark forgets the last term',
+    file: 'src/segments/reading/scan.ts',
+    from: 'if (end.lastIndex === start.lastIndex) end.lastTerm = start.lastTerm',
+    to: '',
+    suites: ['test/segments/recovery/recovery-start.test.ts'],
+  },
+  {
+    name: 'a new segment keeps the recovery start of its predecessor',
+    file: 'src/segments/writing/segment-store.ts',
+    from: '    this.#recoveryStart = undefined\n',
+    to: '',
+    suites: ['test/segments/recovery/recovery-start.test.ts'],
+  },
 ]
