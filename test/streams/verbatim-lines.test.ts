@@ -1,0 +1,113 @@
+import { pipeline } from 'node:stream/promises'
+import { describe, expect, test } from 'vitest'
+import { verifyWal } from '../../src/admin/index.js'
+import { bytes, type Encoding, json, lines, openWal, text, type Wal } from '../../src/index.js'
+import { openMemoryWal } from '../../src/testing/index.js'
+import { IS_WINDOWS } from '../helpers/platform.js'
+import { openInRole } from '../shared/roles.js'
+
+/** The regular expression accepts the first three. The others go through JSON.parse(). */
+const LINES = [
+  '{"n": 1, "price": 1.50}',
+  '{"n":2,"b":"\\u00e9é👍","1":-0,"b":1E2}',
+  '{"n":3}',
+  ' {\t"n" :\r4 } ',
+  '{"n":5,"deep":[[[[[[0.10000000000000001]]]]]]}',
+]
+const asInput = (input: string[]) => input.map(line => `${line}\n`).join('')
+
+const validate = (value: unknown) => ((value as { n: number }).n > 0 ? {} : { issues: [{ message: 'no n' }] })
+const schema = { '~standard': { version: 1, vendor: 'test', validate } } as const
+
+/** Writes with `encoding`, and reads the stored bytes as a string. */
+function showingBytes(encoding: Encoding<never, unknown>) {
+  return { ...encoding, decode: (stored: Buffer) => stored.toString() } as Encoding<unknown>
+}
+
+async function stored(wal: Pick<Wal<unknown>, 'replay'>): Promise<unknown[]> {
+  return (await wal.replay().toArray()).map(({ data }) => data)
+}
+
+describe("input: 'lines'", () => {
+  test.each([
+    ['json()', json(), {}],
+    ['text()', text(), {}],
+    ['a schema', json({ schema }), { onInvalid() {} }],
+    ['an upcast', json({ upcast: value => value }), { key: 'k' }],
+    ['a sequence function', json(), { producer: { id: 'p', sequence: ({ n }: { n: number }) => n } }],
+  ])('stores each line byte for byte with %s', async (_what, encoding, options) => {
+    const input = Buffer.from(`\ufeff${LINES.join('\r\n')}`)
+    for (const chunks of [[input], [...input].map(byte => Buffer.of(byte))]) {
+      await using wal = await openMemoryWal({ encoding: showingBytes(encoding) })
+      await pipeline(chunks, wal.writable({ input: 'lines', ...(options as object) }))
+      expect(await stored(wal)).toEqual(LINES)
+    }
+  })
+
+  test.each(['{"n":1,}', '{"n":9007199254740993}', '{"n":1e999}', '{"n":0}', 'null'])('rejects %s', async line => {
+    await using wal = await openMemoryWal({ encoding: json({ schema }) })
+    const piping = pipeline([asInput(['{"n":1}', line])], wal.writable({ input: 'lines' }))
+    await expect(piping).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY', line: 2 })
+    expect(wal.lastIndex).toBe(1)
+  })
+
+  test('still calls an encoder that replaces that of json()', async () => {
+    const encoding = { ...json(), encode: (value: unknown) => bytes().encode(JSON.stringify([value])) }
+    await using wal = await openMemoryWal({ encoding })
+    await pipeline(['{"n": 1}\n'], wal.writable({ input: 'lines' }))
+    expect(await stored(wal)).toEqual([[{ n: 1 }]])
+  })
+
+  test.runIf(!IS_WINDOWS)('keeps no reference to a buffer that the source reuses, in a shared log', async () => {
+    const { wal } = await openInRole('a non-owner', { encoding: showingBytes(json()) })
+    const sink = wal.writable({ input: 'lines' })
+    const buffer = Buffer.from(asInput(LINES))
+    sink.write(buffer, () => buffer.fill(0))
+    await pipeline([], sink)
+    expect(await stored(wal)).toEqual(LINES)
+  })
+
+  test('keeps a log in the NDJSON format valid', async () => {
+    const { wal, owned } = await openInRole('openWal()', { encoding: showingBytes(json()), format: 'ndjson' })
+    await pipeline([asInput([...LINES, ' 7 '])], wal.writable({ input: 'lines' }))
+    await wal.close()
+
+    expect(await verifyWal(owned.directory)).toMatchObject({ ok: true })
+    await using reopened = await openWal(owned.directory, { encoding: showingBytes(json()) })
+    expect(await stored(reopened)).toEqual([...LINES, ' 7 '])
+  })
+})
+
+describe.each([
+  ['numbered chunks', { id: 'p' }],
+  ['explicit sequences', { id: 'p', sequence: (value: unknown) => (value as { n: number }).n }],
+])("a rerun of input: 'lines' with %s", (_what, producer) => {
+  /** Stores the same bytes and checksums as input: 'lines' did while it parsed and serialized every line. */
+  async function begunWithParsedValues() {
+    const wal = await openMemoryWal({ encoding: showingBytes(json()) })
+    await pipeline([asInput(LINES.slice(0, 2))], lines({ as: 'json' }), wal.writable({ producer }))
+    return wal
+  }
+
+  test('continues an import of parsed values, and can be continued itself', async () => {
+    await using wal = await begunWithParsedValues()
+    for (const count of [2, 4, 5])
+      await pipeline([asInput(LINES.slice(0, count))], wal.writable({ input: 'lines', producer }))
+    expect((await stored(wal)).slice(2)).toEqual(LINES.slice(2))
+  })
+
+  test('fails if a line of that import has changed', async () => {
+    await using wal = await begunWithParsedValues()
+    const rerun = pipeline([asInput(LINES.with(1, '{"n": 2}'))], wal.writable({ input: 'lines', producer }))
+    await expect(rerun).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
+    expect(wal.lastIndex).toBe(2)
+  })
+
+  test('has the same checksum whether or not a line went through the parser', async () => {
+    await using wal = await openMemoryWal({ encoding: json() })
+    // A last line without a newline is always parsed.
+    await pipeline([LINES[0]!], wal.writable({ input: 'lines', producer }))
+    await pipeline([asInput(LINES)], wal.writable({ input: 'lines', producer }))
+    expect(wal.lastIndex).toBe(LINES.length)
+  })
+})
