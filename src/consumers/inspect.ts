@@ -1,7 +1,7 @@
 import type { ConsumerInfo, Finding, SegmentInfo } from '../core/types.js'
 import { isMissing } from '../file-system/errno.js'
 import type { FileSystem } from '../file-system/types.js'
-import { foreignCheckpointError, stoppedStatus } from './checkpoint.js'
+import { foreignCheckpointError, stoppedStatus, storedRetries } from './checkpoint.js'
 import { assertNotLinked, listConsumers } from './checkpoint-directory.js'
 import { readCheckpoint } from './checkpoint-file.js'
 import { isConsumerName } from './name.js'
@@ -39,7 +39,9 @@ function describeCheckpoints(fs: FileSystem, directory: string, names: string[],
     const processed = Math.max(checkpointIndex, log.firstIndex - 1)
     const heldBytes = log.segments.reduce((sum, { lastIndex, bytes }) => sum + (lastIndex > processed ? bytes : 0), 0)
     const lagEntries = Math.max(0, log.lastIndex - processed)
-    const info = { name, checkpointIndex, lagEntries, heldBytes, active: false }
+    const retries = storedRetries(found.kind === 'ok' ? found.position : undefined)
+    const info = { name, checkpointIndex, lagEntries, heldBytes, active: false, ...retries }
+
     if (found.kind === 'ok' && found.failure !== undefined) return { ...info, ...stoppedStatus(found.failure) }
     return found.kind === 'unusable' ? { ...info, state: 'stopped', error: found.error } : { ...info, state: 'idle' }
   })

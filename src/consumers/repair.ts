@@ -39,7 +39,8 @@ function planCheckpoint(name: string, { fs, directory, logId, epochs, lastIndex 
   const found = readCheckpoint(fs, path)
   if (found.kind !== 'ok') return unusable(name, found.kind === 'unusable' ? found.error : undefined)
   if (found.logId !== logId) return unusable(name, foreignCheckpointError(path))
-  const { position } = found
+  // The repair may remove entries that the hint lists, so the consumer repeats everything after its checkpoint.
+  const position = { ...found.position, ahead: undefined }
   const { index: checkpointIndex } = position
   const loss = lossAt(position, epochs)
   if (loss !== undefined)

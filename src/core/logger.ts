@@ -1,6 +1,6 @@
 import { systemClock } from '../util/clock.js'
 import { setImmediate } from '../util/timers.js'
-import { reasonOf } from './errors.js'
+import { describeError, reasonOf } from './errors.js'
 import type { Logger } from './types.js'
 
 /** Retry loops log the same failure many times. */
@@ -20,7 +20,9 @@ function emitWarning(fields: object, message?: string): void {
   for (const [key, at] of warnedAt) if (now - at >= REPEAT_AFTER_MS) warnedAt.delete(key)
   if (warnedAt.has(subject)) return
   warnedAt.set(subject, now)
-  const warning = new Error(error === undefined ? subject : `${subject}: ${reasonOf(error)}`, { cause: error })
+  const warning = new Error(error === undefined ? subject : `${subject}: ${reasonOf(describeError(error))}`, {
+    cause: error,
+  })
   process.emitWarning(Object.assign(warning, { name: 'WalrusWarning' }))
 }
 

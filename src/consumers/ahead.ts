@@ -1,0 +1,122 @@
+/*
+ * The hint that a run with independent keys stores with its checkpoint. See `Ahead`.
+ *
+ * The hint only adds entries that are known to be done. Every function here may therefore drop it or make it end
+ * earlier, which repeats entries. None may remove a head and keep the end, which would skip the entries of that key.
+ */
+import type { Ahead, LogEpoch, Position } from '../core/backend.js'
+import { isCount, listOf, shapeOf } from '../util/shape.js'
+import { isPosition, positionAt } from './position.js'
+
+const hasAheadShape = /* @__PURE__ */ shapeOf<Ahead>({
+  position: isPosition,
+  heads: /* @__PURE__ */ listOf(isCount, 1),
+  retrying: /* @__PURE__ */ listOf(isCount),
+})
+
+/** Returns a hint that was parsed from a store, or undefined if it is not one for a checkpoint at `index`. */
+export function validAhead(value: unknown, index: number): Ahead | undefined {
+  if (!hasAheadShape(value)) return undefined
+
+  const ahead = value as Ahead
+  const areHeadsInRange = ahead.heads.every(head => head > index && head <= ahead.position.index)
+  const areHeadsDistinct = new Set(ahead.heads).size === ahead.heads.length
+  return areHeadsInRange && areHeadsDistinct && ahead.heads.includes(index + 1) ? ahead : undefined
+}
+
+/**
+ * Limits a hint to the entries up to `index` that the log still has as the hint's writer saw them. Returns `ahead`
+ * itself if that is all of them, and undefined if no head is left.
+ */
+export function aheadUpTo(ahead: Ahead, index: number, epochs: readonly LogEpoch[]): Ahead | undefined {
+  const end = Math.min(index, sharedHistoryEnd(ahead.position, epochs))
+  if (ahead.position.index <= end) return ahead
+
+  const heads = ahead.heads.filter(head => head <= end)
+  if (heads.length === 0) return undefined
+  return { position: positionAt(end, epochs), heads, retrying: ahead.retrying.filter(head => head <= end) }
+}
+
+/** If the log does not know the position's epoch, it cannot tell where the two histories diverged. */
+function sharedHistoryEnd({ epochCounter, epochId }: Position, epochs: readonly LogEpoch[]): number {
+  if (!epochs.some(({ counter, id }) => counter === epochCounter && id === epochId)) return 0
+
+  let end = Infinity
+  for (const { counter, startIndex } of epochs) if (counter > epochCounter) end = Math.min(end, startIndex - 1)
+  return end
+}
+
+/*
+ * In a checkpoint file, the hint is an epoch id followed by unsigned LEB128 varints:
+ *
+ *   | epoch id, 8 bytes | epoch counter | step to each head, ascending | step to the index after the position |
+ *
+ * A step is twice the distance from the previous index, plus 1 for a head that is retrying. The first step starts at the
+ * checkpoint's index.
+ */
+const EPOCH_ID_BYTES = 8
+const MAX_VARINT_BYTES = 8
+
+/**
+ * Leaves out the steps that exceed `maxBytes`. The last head that fits is then read as the index after the position, so
+ * the entries from that head on are delivered again.
+ */
+export function encodeAhead({ position, heads, retrying }: Ahead, index: number, maxBytes: number): Buffer {
+  const bytes = [...Buffer.from(position.epochId, 'hex')]
+  putVarint(bytes, position.epochCounter)
+
+  const failed = new Set(retrying)
+  let previous = index
+  for (const next of [...heads.toSorted((a, b) => a - b), position.index + 1]) {
+    if (bytes.length + MAX_VARINT_BYTES > maxBytes) break
+    putVarint(bytes, 2 * (next - previous) + (failed.has(next) ? 1 : 0))
+    previous = next
+  }
+  return Buffer.from(bytes.length > maxBytes ? [] : bytes)
+}
+
+/** Returns undefined if the bytes are not a hint for a checkpoint at `index`. */
+export function decodeAhead(bytes: Buffer, index: number): Ahead | undefined {
+  const [epochCounter, ...steps] = readVarints(bytes.subarray(EPOCH_ID_BYTES))
+  const lastStep = steps.pop()
+  if (lastStep === undefined) return undefined
+
+  const heads: number[] = []
+  const retrying: number[] = []
+  let head = index
+  for (const step of steps) {
+    head += Math.floor(step / 2)
+    heads.push(head)
+    if (step % 2 === 1) retrying.push(head)
+  }
+
+  const epochId = bytes.toString('hex', 0, EPOCH_ID_BYTES)
+  const position = { index: head + Math.floor(lastStep / 2) - 1, epochCounter, epochId }
+  return validAhead({ position, heads, retrying }, index)
+}
+
+/** Indexes exceed 32 bits, so this divides instead of shifting. */
+function putVarint(bytes: number[], value: number): void {
+  let rest = value
+  while (rest >= 128) {
+    bytes.push(128 + (rest % 128))
+    rest = Math.floor(rest / 128)
+  }
+  bytes.push(rest)
+}
+
+function readVarints(bytes: Buffer): number[] {
+  const values: number[] = []
+  let value = 0
+  let scale = 1
+  for (const byte of bytes) {
+    value += (byte % 128) * scale
+    scale *= 128
+    if (byte >= 128) continue
+
+    values.push(value)
+    value = 0
+    scale = 1
+  }
+  return values
+}

@@ -1,0 +1,134 @@
+import type { Entry } from '../core/types.js'
+import type { ErrorPolicy, FailedCall, Retry, Verdict } from './error-policy.js'
+import type { CallFailure, CallResult } from './handler-caller.js'
+import type { RunControl } from './run-control.js'
+import type { ConsumerState } from './state.js'
+import { type ChunkContext, countUnits } from './whole-batches.js'
+
+/**
+ * The result of one attempt. 'done' includes entries that were skipped or dead-lettered. `backoff` resolves to true when
+ * the next attempt is due, or to false if the entries are abandoned in the meantime.
+ */
+export type Outcome = 'done' | 'abandoned' | 'split' | { readonly backoff: Promise<boolean> }
+
+/** The parts of a run that decide about a failure. */
+export interface RetryScope<T> {
+  readonly state: ConsumerState<T>
+  readonly control: RunControl<T>
+  readonly policy: ErrorPolicy<T>
+}
+
+/** Entries that are attempted together: a chunk, a part of one, or the single entry of a concurrent call. */
+export interface Work {
+  readonly context: ChunkContext
+  /** The entries that are left. A handler can reduce them by calling `checkpoint(index)`. */
+  unprocessed(): { stored: readonly Entry<Buffer>[]; firstIndex: number }
+  /** An exception counts as a failed call. */
+  call(): CallResult | Promise<CallResult>
+  /** See `FailedCall.trySmaller`. */
+  trySmaller?(): Promise<boolean>
+  /** The key to report while the entries are retried. */
+  readonly key?: string | undefined
+}
+
+/**
+ * The attempts at one piece of work. It counts them, asks the error policy after each failure, and lists the work in the
+ * consumer's status for as long as it is retried.
+ */
+export class Attempts<T> {
+  readonly #scope: RetryScope<T>
+  readonly #work: Work
+  /** The index of the first unprocessed entry, which identifies the work in reports. */
+  #index: number
+  #failures = 0
+  #firstFailedAt = 0
+  /** The policy's answer to the last failure. */
+  #retry: Retry | undefined
+
+  constructor(scope: RetryScope<T>, work: Work) {
+    this.#scope = scope
+    this.#work = work
+    this.#index = indexOf(work.unprocessed())
+  }
+
+  /** Makes attempts, with a backoff between them, until there is a final outcome. */
+  async untilSettled(): Promise<'done' | 'abandoned' | 'split'> {
+    for (;;) {
+      const outcome = await this.next()
+      if (typeof outcome === 'string') return outcome
+      if (!(await outcome.backoff)) return 'abandoned'
+    }
+  }
+
+  /** Makes one attempt. Throws if the policy stops the run. */
+  async next(): Promise<Outcome> {
+    const { control } = this.#scope
+    const { context } = this.#work
+    if (!control.mayDeliver(context)) return 'abandoned'
+    if (this.#retry?.splits) return 'split'
+    if (this.#retry?.resume !== undefined) return this.#follow(this.#retry.resume())
+
+    let result: CallResult
+    try {
+      result = await this.#work.call()
+    } catch (error) {
+      result = { error }
+    }
+
+    if (result === 'done') return this.#settle('done')
+    if (result === 'abandoned' || !control.mayDeliver(context)) return 'abandoned'
+    return this.#follow(this.#scope.policy.apply(this.#countFailure(result)))
+  }
+
+  #countFailure(failure: CallFailure): FailedCall {
+    const { state, control } = this.#scope
+    const { context, trySmaller } = this.#work
+    const unprocessed = this.#work.unprocessed()
+
+    // Attempts are calls with the same entries, so the count starts again if the handler has checkpointed some.
+    const index = indexOf(unprocessed)
+    if (index !== this.#index) {
+      state.delivery.endRetry(this.#index)
+      this.#index = index
+      this.#failures = 0
+    }
+    if (this.#failures === 0) this.#firstFailedAt = state.clock.now()
+    this.#failures++
+
+    return {
+      ...failure,
+      entries: unprocessed.stored,
+      index,
+      attempt: this.#failures,
+      firstFailedAt: this.#firstFailedAt,
+      epochs: context.epochs,
+      canSplit: countUnits(unprocessed.stored, context) > 1,
+      trySmaller,
+      mayDeliver: () => control.mayDeliver(context),
+    }
+  }
+
+  async #follow(pending: Promise<Verdict>): Promise<Outcome> {
+    const { state, control } = this.#scope
+    const { context, key } = this.#work
+    const verdict = await pending.catch(fatal => Promise.reject(control.fail(fatal, this.#index)))
+    if (typeof verdict === 'string') return this.#settle(verdict)
+    if (!control.mayContinue(context)) return 'abandoned'
+
+    const { error, reason, delayMs } = verdict
+    this.#retry = verdict
+    state.delivery.retry({ index: this.#index, key, error, since: this.#firstFailedAt }, reason)
+    return { backoff: control.wait(delayMs) }
+  }
+
+  #settle(outcome: Extract<Outcome, string>): Outcome {
+    const { state, control } = this.#scope
+    // After a seek(), the index may belong to the work of a later read.
+    if (!control.isAbandoned(this.#work.context)) state.delivery.endRetry(this.#index)
+    return outcome
+  }
+}
+
+function indexOf({ stored, firstIndex }: ReturnType<Work['unprocessed']>): number {
+  return stored[0]?.index ?? firstIndex
+}

@@ -1,0 +1,88 @@
+import type { Log, LogEpoch } from '../core/backend.js'
+import { copyEntryOptions } from '../core/entry.js'
+import { internalsOf } from '../core/internals.js'
+import type { DeadLetterLog, Entry, FailedEntry, RunOptions } from '../core/types.js'
+import { invalidOption } from '../core/validate.js'
+import { summarizeError } from './checkpoint.js'
+import { entryIdAt } from './position.js'
+import type { ConsumerState } from './state.js'
+
+interface DeadLettersConfig<T> {
+  state: ConsumerState<T>
+  target: NonNullable<RunOptions<T>['deadLetter']>
+  tryDecode: (stored: Entry<Buffer>) => FailedEntry<T>
+}
+
+/** Why entries were given up, and the history in which they were read. */
+interface Cause {
+  readonly error: unknown
+  readonly epochs: readonly LogEpoch[]
+}
+
+/** Stores failed entries in the log or function of the `deadLetter` option. */
+export class DeadLetters<T> {
+  readonly #config: DeadLettersConfig<T>
+
+  constructor(config: DeadLettersConfig<T>) {
+    this.#config = config
+
+    // Compare the backends, because traced() wraps a log in another object. A shared log's backend is a follower.
+    const { log } = config.state
+    const target = internalsOf(config.target)
+    const isSameLog = target?.log === (log as object) || (target?.shared && target.log.name === log.name)
+    if (isSameLog) {
+      throw invalidOption(
+        "Option 'deadLetter' of run() must be another log, or the consumer would receive its own dead letters",
+      )
+    }
+  }
+
+  /** Durably stores the first of `entries`, or all of them if it can do so atomically. Returns how many it stored. */
+  async store(entries: readonly Entry<Buffer>[], cause: Cause): Promise<number> {
+    const { state, target, tryDecode } = this.#config
+    if (typeof target !== 'function') return this.#append(target, entries, cause)
+
+    const stored = entries[0]!
+    const source = { consumer: state.name, entryId: entryIdAt(stored.index, cause.epochs) }
+    await target(tryDecode(stored), cause.error, source)
+    return 1
+  }
+
+  async #append(target: DeadLetterLog<unknown>, entries: readonly Entry<Buffer>[], cause: Cause): Promise<number> {
+    const { state, tryDecode } = this.#config
+    const { data, bytes } = tryDecode(entries[0]!)
+    const internals = internalsOf(target)
+    const targetLog = internals?.log as Log<unknown> | undefined
+
+    // Copy the stored bytes where possible. Re-encoding would store the upcast value and round large JSON numbers.
+    const isCompatible = targetLog !== undefined && [state.log.encoding.name, 'bytes'].includes(targetLog.encoding.name)
+    const letters = isCompatible ? entries : entries.slice(0, 1)
+    let index: number
+    if (targetLog !== undefined && (isCompatible || bytes !== undefined)) {
+      const batch = letters.map(stored => ({ ...this.#optionsFor(stored, cause), data: stored.data }))
+      if (internals?.shared) return internals.shared.appendEncoded(batch).then(() => batch.length)
+      index = targetLog.acceptEncoded(batch).lastIndex
+      await targetLog.committed(index)
+    } else {
+      index = await target.append(bytes ?? data, this.#optionsFor(entries[0]!, cause))
+    }
+
+    // The checkpoint must not pass the entry while power loss could still remove the dead letter.
+    await target.waitForDurable?.(index).catch(error => {
+      // A JetStream log may offer no guarantee beyond the commit.
+      if (error?.code !== 'WAL_UNSUPPORTED') throw error
+    })
+    return letters.length
+  }
+
+  #optionsFor(stored: Entry<Buffer>, { error, epochs }: Cause) {
+    const headers = {
+      ...stored.headers,
+      'walrus-source-index': String(stored.index),
+      'walrus-source-id': entryIdAt(stored.index, epochs),
+      'walrus-consumer': this.#config.state.name,
+      'walrus-error': summarizeError(error).message,
+    }
+    return { ...copyEntryOptions(stored), headers }
+  }
+}

@@ -1,0 +1,113 @@
+import type { ConsumerInfo, RetryingKey } from '../core/types.js'
+
+/**
+ * Why entries are retried: the call failed, the sink asked for a pause (`{ retryAfterMs }`), or the consumer is
+ * `'blocked'` from giving them up, by `maxRejectionsInRow` or a full dead-letter log.
+ */
+export type RetryReason = 'failed' | 'throttled' | 'blocked'
+
+/** What the executor of a concurrent run reveals. See `KeyedExecutor`. */
+interface Lanes {
+  readonly pausedBy: ConsumerInfo['pausedBy']
+  readonly busySince: number | undefined
+}
+
+interface Retrying {
+  readonly report: RetryingKey & { error: unknown; since: number }
+  readonly reason: RetryReason
+  /** The run's number of successful calls when these entries began to fail. */
+  readonly successesBefore: number
+}
+
+/** With the default backoff, the next failure comes 3.1 s after the first. A limit of one call a second causes four. */
+const MAX_FAILURES_WHILE_THROTTLED = 5
+
+type Description = Partial<
+  Pick<ConsumerInfo, 'state' | 'error' | 'failedIndex' | 'since' | 'throttled' | 'retryingKeys' | 'retries'>
+>
+
+/** What the active run of a consumer is retrying, and whether it makes progress nevertheless. */
+export class DeliveryStatus {
+  /** A run that lingers leaves entries pending for this long on purpose. */
+  lingerMs = 0
+  /** By the index of the first entry of the failed call. */
+  readonly #retrying = new Map<number, Retrying>()
+  #lanes: Lanes | undefined
+  #hasIndependentKeys = false
+  #successes = 0
+  #failuresInRow = 0
+  /** Whether a call of this run has succeeded after a failure. */
+  #hasRecovered = false
+
+  get hasIndependentKeys(): boolean {
+    return this.#hasIndependentKeys
+  }
+
+  /** Whether only some keys fail: a call has succeeded since the last of them began to. */
+  get isFailureIsolated(): boolean {
+    if (!this.#hasIndependentKeys || this.#retrying.size === 0) return false
+    return [...this.#retrying.values()].every(({ successesBefore }) => successesBefore < this.#successes)
+  }
+
+  get pausedBy(): ConsumerInfo['pausedBy'] {
+    return this.#lanes?.pausedBy
+  }
+
+  /** With independent keys: the monotonic time at which the oldest call in flight began. */
+  get busySince(): number | undefined {
+    return this.#hasIndependentKeys ? this.#lanes?.busySince : undefined
+  }
+
+  watch(lanes: Lanes, { hasIndependentKeys }: { hasIndependentKeys: boolean }): void {
+    this.#lanes = lanes
+    this.#hasIndependentKeys = hasIndependentKeys
+  }
+
+  recordSuccess(): void {
+    this.#successes++
+    if (this.#failuresInRow > 0) this.#hasRecovered = true
+    this.#failuresInRow = 0
+  }
+
+  retry(report: Retrying['report'], reason: RetryReason): void {
+    // A chunk that was halved after a timeout starts at the same index, and continues the same failure.
+    const known = this.#retrying.get(report.index)
+    const since = known?.report.since ?? report.since
+    const successesBefore = known?.successesBefore ?? this.#successes
+
+    this.#failuresInRow++
+    this.#retrying.set(report.index, { report: { ...report, since }, reason, successesBefore })
+  }
+
+  endRetry(index: number): void {
+    this.#retrying.delete(index)
+  }
+
+  /** Called by seek(), which gives up the entries that have been read. */
+  endAllRetries(): void {
+    this.#retrying.clear()
+  }
+
+  /** The fields of `ConsumerInfo` that concern retries. Empty if there are none. */
+  describe(): Description {
+    const retrying = [...this.#retrying.values()]
+    if (retrying.length === 0) return {}
+
+    const retries = retrying.map(({ report }) => report).sort((a, b) => a.index - b.index)
+    const keys = this.#lanes === undefined ? {} : { retryingKeys: retries.length, retries }
+    if (this.isFailureIsolated) return keys
+
+    // The keys that were failing already while others succeeded are not the reason for the state.
+    const isCause = ({ successesBefore }: Retrying) => !this.#hasIndependentKeys || successesBefore === this.#successes
+    const causes = retrying.filter(isCause)
+    const { index, error, since } = causes[0]!.report
+    const isThrottled = causes.every(({ reason }) => this.#isThrottled(reason))
+    return { state: 'retrying', failedIndex: index, error, since, ...(isThrottled && { throttled: true }), ...keys }
+  }
+
+  /** A sink can throttle without saying so. Its retries then succeed, which those in an outage do not. */
+  #isThrottled(reason: RetryReason): boolean {
+    if (reason === 'throttled') return this.#successes > 0
+    return reason === 'failed' && this.#hasRecovered && this.#failuresInRow <= MAX_FAILURES_WHILE_THROTTLED
+  }
+}

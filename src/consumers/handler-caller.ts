@@ -1,0 +1,109 @@
+import type { Position } from '../core/backend.js'
+import { WalError } from '../core/errors.js'
+import type { ConsumerChunk, Entry, HandlerContext } from '../core/types.js'
+import { onAbort } from '../util/abort.js'
+import { entryIdAt, formatPosition } from './position.js'
+import type { ReadContext } from './reader.js'
+import type { RunControl, RunControlConfig } from './run-control.js'
+
+export type Handler<T> = (entries: ConsumerChunk<T>, context: HandlerContext) => unknown
+
+export interface CallFailure {
+  readonly error: unknown
+  /** Whether `handlerTimeoutMs` ended the call. */
+  readonly hasTimedOut?: boolean
+}
+
+/** The entries of an abandoned call stay unprocessed, and a later read delivers them again. */
+export type CallResult = 'done' | 'abandoned' | CallFailure
+
+interface Call<T> {
+  entries: Entry<T>[]
+  firstIndex: number
+  lastIndex: number
+  /** The position that the handler may store with its effects. */
+  resumeAt: Position
+}
+
+interface HandlerCallerConfig<T> extends Pick<RunControlConfig<T>, 'state' | 'ref' | 'onDeliver'> {
+  handler: Handler<T>
+  control: RunControl<T>
+  timeoutMs: number
+  onSuccess: () => void
+}
+
+/** Makes one handler call at a time for its caller, enforces `handlerTimeoutMs`, and classifies the result. */
+export class HandlerCaller<T> {
+  readonly #config: HandlerCallerConfig<T>
+  #isInHandler = false
+
+  constructor(config: HandlerCallerConfig<T>) {
+    this.#config = config
+  }
+
+  /** True during the synchronous part of a handler call. Waiting for the run from there would deadlock. */
+  get isInHandler(): boolean {
+    return this.#isInHandler
+  }
+
+  async call({ entries, firstIndex, lastIndex, resumeAt }: Call<T>, context: ReadContext): Promise<CallResult> {
+    const { control, onDeliver, onSuccess } = this.#config
+    if (!control.mayDeliver(context)) return 'abandoned'
+
+    onDeliver(resumeAt, context)
+    const position = formatPosition(resumeAt)
+    const chunk = Object.assign(entries, { firstIndex, lastIndex, position })
+    const { signal, dispose } = this.#createSignal(firstIndex)
+
+    let result: CallResult = 'done'
+    try {
+      const returned = this.#enter(chunk, {
+        signal,
+        position,
+        entryId: ({ index }) => entryIdAt(index, context.epochs),
+      })
+      // A synchronous handler has finished. Awaiting it would let a later abort discard its work.
+      if (typeof (returned as PromiseLike<unknown> | undefined)?.then === 'function') await returned
+    } catch (error) {
+      if (control.isLogClosing) control.abort()
+      result = { error }
+    }
+    dispose?.()
+
+    // After an abort, a normal return does not prove that the handler processed anything.
+    if (control.isAbandoned(context)) return 'abandoned'
+    if (signal.aborted) return { error: signal.reason, hasTimedOut: true }
+    if (result === 'done') onSuccess()
+    return result
+  }
+
+  #enter(chunk: ConsumerChunk<T>, context: HandlerContext): unknown {
+    const { handler } = this.#config
+    this.#isInHandler = true
+    try {
+      return handler(chunk, context)
+    } finally {
+      this.#isInHandler = false
+    }
+  }
+
+  /** Combines the run's signal with `handlerTimeoutMs`. */
+  #createSignal(index: number): { signal: AbortSignal; dispose?: () => void } {
+    const { state, control, timeoutMs, ref } = this.#config
+    if (timeoutMs === Infinity) return { signal: control.signal }
+
+    const controller = new AbortController()
+    const unsubscribe = onAbort(control.signal, reason => controller.abort(reason))
+    const expire = () => {
+      const message = `The handler of consumer '${state.name}' exceeded handlerTimeoutMs (${timeoutMs} ms) at index ${index}.`
+      controller.abort(new WalError('WAL_TIMEOUT', message, { index }))
+    }
+    const cancelTimer = state.clock.setTimer(expire, timeoutMs, { keepAlive: ref })
+
+    const dispose = () => {
+      cancelTimer()
+      unsubscribe()
+    }
+    return { signal: controller.signal, dispose }
+  }
+}

@@ -1,0 +1,68 @@
+import { sizes } from '../core/tuning.js'
+import type { WalEvents } from '../core/types.js'
+import type { RunScope } from './run-scope.js'
+
+/** Implements `lingerMs`: delays the next read of a run that has caught up, so that entries collect for one call. */
+export class Linger<T> {
+  readonly #scope: RunScope<T>
+  /** Monotonic time at which the last handler call started. */
+  #calledAt = -Infinity
+  /** The `committedIndex` when the last read started. A read that got this far has caught up. */
+  #target = 0
+  #readIndex = 0
+  /** The size of the commits that the last read did not cover. */
+  #waitingBytes = 0
+  #isWaiting = false
+
+  constructor(scope: RunScope<T>) {
+    this.#scope = scope
+    scope.state.log.events.on('commit', this.#onCommit).on('pause', this.#endIfFull)
+  }
+
+  close(): void {
+    this.#scope.state.log.events.off('commit', this.#onCommit).off('pause', this.#endIfFull)
+  }
+
+  onCall(): void {
+    this.#calledAt = this.#scope.state.clock.monotonic()
+  }
+
+  /** Waits until `lingerMs` after the start of the last call, unless there is a backlog or a full chunk. */
+  async beforeRead(): Promise<void> {
+    const { state, options, control, reader } = this.#scope
+    const delayMs = this.#calledAt + options.lingerMs! - state.clock.monotonic()
+    const hasCaughtUp = this.#readIndex >= this.#target
+    const isInterrupted = reader.isClosed || reader.isStale || reader.isLost
+
+    if (delayMs > 0 && hasCaughtUp && !isInterrupted && !this.#isFull) {
+      this.#isWaiting = true
+      await control.wait(delayMs)
+      this.#isWaiting = false
+    }
+    this.#target = state.log.committedIndex
+    this.#waitingBytes = 0
+  }
+
+  afterRead(lastIndex: number): void {
+    this.#readIndex = lastIndex
+    if (lastIndex >= this.#scope.state.log.committedIndex) this.#waitingBytes = 0
+  }
+
+  /** A full log counts too, because it may be waiting for this consumer to free space. */
+  get #isFull(): boolean {
+    const { log } = this.#scope.state
+    const { chunkMaxEntries = Infinity, chunkMaxBytes = sizes.chunkBytes } = this.#scope.options
+    const isChunkFull = this.#waitingBytes >= chunkMaxBytes || log.committedIndex - this.#readIndex >= chunkMaxEntries
+    return isChunkFull || log.status === 'paused'
+  }
+
+  readonly #onCommit = ({ lastIndex, bytes }: WalEvents['commit'][0]): void => {
+    // The event can arrive after the read that returned its entries.
+    if (lastIndex > this.#readIndex) this.#waitingBytes += bytes
+    this.#endIfFull()
+  }
+
+  readonly #endIfFull = (): void => {
+    if (this.#isWaiting && this.#isFull) this.#scope.control.endWaits()
+  }
+}

@@ -1,0 +1,113 @@
+import type { Position } from '../core/backend.js'
+import { WalError } from '../core/errors.js'
+import type { WriteSchedule } from './checkpoint.js'
+import type { ConsumerReader, ReadContext } from './reader.js'
+import type { ConsumerState } from './state.js'
+
+export interface RunControlConfig<T> {
+  state: ConsumerState<T>
+  /** Reads undecoded entries. */
+  reader: ConsumerReader<T>
+  schedule: WriteSchedule
+  /** Whether the run's timers keep the process alive. */
+  ref: boolean
+  /** Called with the position that `consumer.position` and `consumer.checkpoint()` refer to from now on. */
+  onDeliver: (position: Position, context: ReadContext) => void
+}
+
+/**
+ * Tells the parts of a run whether they may continue. Each event that interrupts a run also ends its waits.
+ *
+ * | After                             | A call in flight          | An entry that was read but not started |
+ * |-----------------------------------|---------------------------|----------------------------------------|
+ * | drain(), or a failure of the run  | advances the checkpoint   | is left for the next run               |
+ * | truncateAfter() of a read entry   | advances the checkpoint   | is left for the next run               |
+ * | an abort, close() or seek()       | is abandoned: it is void  | is left for the next read              |
+ */
+export class RunControl<T> {
+  readonly #config: RunControlConfig<T>
+  readonly #abort = new AbortController()
+  /** The functions that end the pending waits. */
+  readonly #waits = new Set<() => void>()
+  #failure: { readonly error: unknown; readonly index: number | undefined } | undefined
+
+  constructor(config: RunControlConfig<T>) {
+    this.#config = config
+  }
+
+  /** Aborted when the run is. */
+  get signal(): AbortSignal {
+    return this.#abort.signal
+  }
+
+  /** The first error that stopped the run, and the entry that caused it, if one did. */
+  get failure(): { readonly error: unknown; readonly index: number | undefined } | undefined {
+    return this.#failure
+  }
+
+  /** A closing log rejects reads and the handler's own calls, which says nothing about the entries. */
+  get isLogClosing(): boolean {
+    const { status } = this.#config.state.log
+    return status === 'closing' || status === 'closed'
+  }
+
+  /** Whether the result of a call for entries that were read in `context` is void. */
+  isAbandoned({ generation }: ReadContext): boolean {
+    return this.signal.aborted || generation !== this.#config.state.generation
+  }
+
+  /** Whether entries that were read in `context` may be passed to the handler or to `deadLetter`. */
+  mayDeliver(context: ReadContext): boolean {
+    return !this.isAbandoned(context) && !this.#config.reader.isLost
+  }
+
+  /** Whether the run takes on more work. Unlike mayDeliver(), this is also false while the run drains. */
+  mayContinue(context: ReadContext): boolean {
+    return this.mayDeliver(context) && !this.#config.reader.isClosed
+  }
+
+  abort(reason?: unknown): void {
+    this.#abort.abort(reason)
+    this.stopReading()
+  }
+
+  stopReading(): void {
+    this.#config.reader.close()
+    this.endWaits()
+  }
+
+  /** Stops the run, and returns `error`. Only the first error is kept. */
+  fail(error: unknown, index = error instanceof WalError ? error.index : undefined): unknown {
+    this.#failure ??= { error, index }
+    this.stopReading()
+    return error
+  }
+
+  /** Resolves to true after the delay, or to false if endWaits() is called first. */
+  wait(delayMs: number): Promise<boolean> {
+    const { state, ref } = this.#config
+    return new Promise(resolve => {
+      const end = (isDue = false) => {
+        cancelTimer()
+        this.#waits.delete(end)
+        resolve(isDue)
+      }
+      const cancelTimer = state.clock.setTimer(() => end(true), delayMs, { keepAlive: ref })
+      this.#waits.add(end)
+    })
+  }
+
+  endWaits(): void {
+    for (const end of this.#waits) end()
+  }
+
+  /** Moves the checkpoint, unless a seek() has followed `context`. Throws if the last checkpoint write has failed. */
+  advance(position: Position, context: ReadContext): void {
+    const { state, schedule, onDeliver } = this.#config
+    if (context.generation !== state.generation) return
+
+    onDeliver(position, context)
+    state.checkpoint.advance(position, schedule)
+    if (state.checkpoint.writeError !== undefined) throw state.checkpoint.writeError
+  }
+}
