@@ -1,3 +1,4 @@
+import { runInNewContext } from 'node:vm'
 import { enableMapSet, produce } from 'immer'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { freeze } from '../../src/aggregates/freeze.js'
@@ -55,7 +56,7 @@ test.each(
       () => new Date(0),
       (state, n) => state.setTime(n),
     ),
-    'a class instance': mutation(
+    'a state that is a class instance': mutation(
       () => new Account(),
       (state, n) => state.deposit(n),
     ),
@@ -100,6 +101,30 @@ test("works with Immer's reducers", async () => {
     })
   const { state } = await aggregates(await open(), { initial, evolve }).update('a', () => [7, 7])
   expect(state).toEqual({ list: [7, 7], byId: new Map([[7, { count: 2 }]]), ids: new Set([7]) })
+})
+
+test('does not reach class instances, or the objects that they share with the process', () => {
+  class Locale {
+    formats: Record<string, string> = {}
+  }
+  class Cache extends Map {}
+  class Day {
+    locale = english
+    options = defaults
+  }
+  const english = new Locale()
+  const defaults = { zone: 'UTC' }
+  const [day, cache] = [new Day(), new Cache()]
+
+  freeze({ list: [day], byId: new Map([[1, day]]), days: new Set([day]), english, cache })
+  freeze(new Day())
+  expect([day, english, english.formats, defaults, cache].filter(Object.isFrozen)).toEqual([])
+  expect(cache.set(1, 1).size).toBe(1)
+})
+
+test('freezes plain data from another realm, and objects without a prototype', () => {
+  const state = freeze(runInNewContext('({ list: [{}], byId: new Map([[1, {}]]), bare: Object.create(null) })'))
+  expect([state.list, state.list[0], state.byId.get(1), state.bare].every(Object.isFrozen)).toBe(true)
 })
 
 test('accepts Buffers, typed arrays, cycles and long chains', () => {

@@ -76,6 +76,41 @@ it('checks the age of its confirmation after a freeze, before any timer has run'
   await Promise.all(answers)
 })
 
+it('does not answer from an uncommitted command whose acknowledgement arrives after a takeover', async () => {
+  const name = uniqueName()
+  const gate = new Gate()
+  const connection = intercept(withoutAnnouncements(nats.nc), (_, send) => send().finally(() => gate.pass()))
+  const old = await openWriter(connection, name, { reconnectGraceMs: 300 })
+  const counts = aggregates(old, { initial: () => 0, evolve: count => count + 1 })
+  gate.isClosed = true
+  const stored = counts.update('k', () => ['a']).catch(() => undefined)
+  await eventually(() => old.lastIndex === 1 && gate.waiting)
+  await sleep(350)
+  await (await openWriter(nats.nc, name)).append('b', { key: 'k' })
+
+  const answer = walError(
+    command(old, ({ load }) => load(counts, 'k')),
+    'WAL_FAILED',
+  )
+  await sleep(10)
+  gate.open()
+  await Promise.all([stored, answer])
+})
+
+it('fails the commands that depend on a fenced commit', async () => {
+  const name = uniqueName()
+  const old = await openWriter(withoutAnnouncements(nats.nc), name, { reconnectGraceMs: 100_000 })
+  const counts = aggregates(old, { initial: () => 0, evolve: count => count + 1 })
+  const successor = await openWriter(nats.nc, name)
+  const takeOneOfTwo = () =>
+    command(old, async ({ load, append }) => {
+      if ((await load(counts, 'k')) >= 2) throw new Error('Sold out')
+      append('k', 'taken')
+    })
+  await Promise.all(Array.from({ length: 5 }, () => walError(takeOneOfTwo(), 'WAL_FAILED')))
+  expect(await successor.version('k')).toBe(0)
+})
+
 it('notices a takeover while it is idle and gets no announcement', async () => {
   const name = uniqueName()
   const old = await openWriter(unreliable().connection, name, { reconnectGraceMs: 200 })
