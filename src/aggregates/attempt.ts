@@ -2,11 +2,11 @@ import { encodeOwned } from '../codec/encodings/encoding.js'
 import type { ReadableLog } from '../core/backend.js'
 import { copyEntryOptions } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
-import { internalsOf, type WalInternals } from '../core/internals.js'
+import { type CommandTurn, internalsOf, type WalInternals } from '../core/internals.js'
 import { COMMAND, findLatest } from '../core/keys.js'
 import type { Encoding, EntryInput, EntryOptions, Wal } from '../core/types.js'
 import { abortable } from '../util/abort.js'
-import type { Lines, Turn } from './lines.js'
+import type { Lines } from './lines.js'
 import type { EncodedEvent, KeyState, KeyStates } from './states.js'
 
 /** An attempt that appended nothing and can be repeated. It is not an Error, which would cost more than a command. */
@@ -69,7 +69,7 @@ export class Attempt<In> {
   readonly #log: ReadableLog<unknown>
   readonly #shared: WalInternals['shared']
   readonly #lines: Lines
-  readonly #turn: Turn | undefined
+  readonly #turn: CommandTurn | undefined
   readonly #loads = new Map<string, Load>()
   readonly #loaded: Loaded[] = []
   readonly #events: CommandEvent<In>[] = []
@@ -83,7 +83,7 @@ export class Attempt<In> {
   #hasLoadedUncommitted = false
   #isOver = false
 
-  constructor(wal: Wal<unknown, In>, lines: Lines, turn: Turn | undefined) {
+  constructor(wal: Wal<unknown, In>, lines: Lines, turn: CommandTurn | undefined) {
     const { log, shared } = internalsOf(wal)!
     this.#wal = wal
     this.#log = log
@@ -187,7 +187,7 @@ export class Attempt<In> {
       if (confirming !== undefined) await confirming
 
       // The turns of a line hand on their state, so that they read the key's history once even without a cache.
-      const line = this.#turn === undefined ? undefined : this.#lines.get(key)
+      const line = this.#lines.get(key)
       const handedOn = line?.note as Loaded | undefined
       const known = handedOn?.states === states ? (handedOn.base as KeyState<State>) : undefined
 
@@ -232,17 +232,18 @@ export class Attempt<In> {
 
   /** Finds a conflict with another command of this process. The log would report it only after that command's commit. */
   #findRival(): Conflict | undefined {
+    // The owner of a shared log has the accepted entries and the lines, so it does these checks.
+    if (this.#shared !== undefined) return undefined
+
     for (const { key, states, base } of this.#loaded) {
       const newest = states.uncommitted(key)
       const isOvertaken = newest !== undefined && newest.version > base.version
       if (isOvertaken) return { conflictKey: key, version: newest.version }
     }
 
-    // An append to a key that others are waiting for would waste their turn, whether or not this command loaded the key.
+    // This also applies to the keys that the command has not loaded.
     for (const { entry } of this.#events) {
-      const key = entry.key!
-      const wouldJumpLine = this.#lines.get(key) !== undefined && !this.#turn?.keys.includes(key)
-      if (wouldJumpLine) return { conflictKey: key, version: undefined }
+      if (this.#lines.wouldJump(entry.key!, this.#turn)) return { conflictKey: entry.key!, version: undefined }
     }
     return undefined
   }
@@ -268,7 +269,7 @@ export class Attempt<In> {
     const entries = this.#events.map(({ entry }) => entry)
     const payloads = this.#events.map(({ payload }) => payload)
     const conditions = this.#loaded.map(({ key, base }) => ({ key, version: base.version, lastIndex: base.lastIndex }))
-    const options = { signal, [COMMAND]: { payloads, conditions } }
+    const options = { signal, [COMMAND]: { payloads, conditions, turn: this.#turn?.id } }
 
     const firstIndex = this.#log.lastIndex + 1
     const appended = this.#wal.appendEntries(entries, options)

@@ -1,3 +1,5 @@
+import type { CommandTurn } from '../core/internals.js'
+import { abortable } from '../util/abort.js'
 import { systemClock } from '../util/clock.js'
 import { type Deferred, deferred } from '../util/waiters.js'
 
@@ -26,6 +28,8 @@ export function linesOf(log: object): Lines {
  * Lets the commands that compete for a key take turns, first come first served. If n commands raced instead, they would
  * need n² / 2 attempts, and a slow one would never win.
  *
+ * The lines are in the writer. The commands of a shared log wait in those of its owner, through shared/turn.ts.
+ *
  * Only progress depends on the lines. They are not locks: the log checks the conditions of every command, so a turn can
  * safely expire while its command is still running.
  */
@@ -38,6 +42,14 @@ export class Lines {
   /** The line of a key, if a turn is running or waiting on it. */
   get(key: string): Pick<Line, 'note'> | undefined {
     return this.#lines.get(key)
+  }
+
+  /**
+   * Whether an append to `key` would waste the turn of a command that is waiting for the key. A turn that has expired may
+   * still append, or a function that always outlasts its turn could never finish.
+   */
+  wouldJump(key: string, turn: CommandTurn | undefined): boolean {
+    return this.#lines.has(key) && !turn?.keys.includes(key)
   }
 
   /**
@@ -97,9 +109,10 @@ export class Lines {
 }
 
 /** A place in the lines of one or more keys. It waits for the earlier turns, runs, and then leaves its lines. */
-export class Turn {
+export class Turn implements CommandTurn {
   readonly keys: readonly string[]
   readonly #onLeave: () => void
+  /** Undefined once the turn has started. */
   #started: Promise<void> | undefined
   #left: Deferred<void> | undefined
   #isOver = false
@@ -109,17 +122,15 @@ export class Turn {
     this.#onLeave = onLeave
   }
 
-  /** Resolves when the turn starts. Undefined if it has started already. */
-  get started(): Promise<void> | undefined {
-    return this.#started
+  wait(signal: AbortSignal | undefined): Promise<void> | undefined {
+    return this.#started && abortable(this.#started, signal)
   }
 
-  /** Whether the turn has been ended or has expired. */
   get isOver(): boolean {
     return this.#isOver
   }
 
-  /** Idempotent. A turn that is still waiting keeps its place, so that later turns cannot overtake earlier ones. */
+  /** A turn that is still waiting keeps its place, so that later turns cannot overtake earlier ones. */
   end(): void {
     if (this.#isOver) return
     this.#isOver = true

@@ -1,18 +1,21 @@
+import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, test } from 'vitest'
+import { linesOf } from '../../src/aggregates/lines.js'
+import { internalsOf } from '../../src/core/internals.js'
 import { aggregates, command, type Encoding, json, text, type Wal } from '../../src/index.js'
 import type { SharedWal, ShareOptions } from '../../src/shared/index.js'
 import { deferred } from '../../src/util/waiters.js'
 import { checkAgainstReplay, type Event, history } from '../contract/aggregates-suite.js'
 import { commandSuite } from '../contract/command-suite.js'
 import { IS_WINDOWS } from '../helpers/platform.js'
-import { sharedFixture } from '../shared/helpers.js'
+import { eventually, sharedFixture } from '../shared/helpers.js'
 
-async function setup<T = Event>(encoding: Encoding<T>) {
+async function setup<T = Event>(encoding: Encoding<T>, clientOptions: ShareOptions = {}) {
   const { share } = sharedFixture()
   const owning = deferred<Wal<T>>()
   const options = { encoding } as ShareOptions
   const owner = await share({ ...options, onOwner: wal => owning.resolve(wal as Wal<T>) })
-  const client = (await share(options)) as SharedWal<T>
+  const client = (await share({ ...options, ...clientOptions })) as SharedWal<T>
   return { owner: owner as SharedWal<T>, client, owned: await owning.promise }
 }
 
@@ -73,5 +76,70 @@ describe.runIf(!IS_WINDOWS)('aggregates() on a client of a shared log', () => {
       return [{ id: 'x' }]
     })
     expect(state).toBe(' a1:new a2:x')
+  })
+})
+
+describe.runIf(!IS_WINDOWS)('a key that several processes of a shared log compete for', () => {
+  const count = { initial: () => 0, evolve: (total: number) => total + 1 }
+
+  /** Returns a function that appends the number of entries of key 'a', after `think` has resolved. */
+  function counter(wal: Wal<number> | SharedWal<number>, think?: () => unknown) {
+    const counts = aggregates(wal, count)
+    return () =>
+      command(wal, async ({ load, append }) => {
+        append('a', await load(counts, 'a'))
+        await think?.()
+      })
+  }
+
+  async function expectSerial(wal: Wal<number>) {
+    const stored = (await wal.replay().toArray()).map(({ data }) => data)
+    expect(stored).toEqual([...stored.keys()])
+  }
+
+  test.each(['owner', 'owned'] as const)('lets a slow command finish while the %s log keeps it busy', async rival => {
+    const logs = await setup(json<number>())
+    const increment = counter(logs[rival])
+    let isDone = false
+    async function keepBusy() {
+      while (!isDone) await increment()
+    }
+    const rivals = Promise.all([keepBusy(), keepBusy(), keepBusy()])
+    await counter(logs.client, () => sleep(20))().finally(() => {
+      isDone = true
+    })
+    await rivals
+    await expectSerial(logs.owned)
+  })
+
+  test('moves on when the command that has the turn is stuck in another process', async () => {
+    const { owner, client, owned } = await setup(json<number>())
+    const increment = counter(owner)
+    let attempts = 0
+    void counter(client, () => (++attempts === 1 ? increment() : new Promise(() => undefined)))()
+    await eventually(() => expect(attempts).toBe(2))
+    await Promise.all([increment(), counter(owned)()])
+    expect(owned.lastIndex).toBe(3)
+  })
+
+  test('makes a command wait in line for longer than timeoutMs', async () => {
+    const { client, owned } = await setup(json<number>(), { timeoutMs: 1000 })
+    const turn = linesOf(internalsOf(owned)!.log).join(['a'], Infinity)
+    const result = counter(client)()
+    await Promise.race([result, sleep(1200)])
+    expect(owned.lastIndex).toBe(0)
+    turn.end()
+    expect((await result).lastIndex).toBe(1)
+  })
+
+  test('fails no waiting command when the owner hands over', async () => {
+    const { owner, client, owned } = await setup(json<number>())
+    linesOf(internalsOf(owned)!.log).join(['a'], Infinity)
+    const increment = counter(client)
+    const results = Promise.all([increment(), increment(), increment()])
+    await Promise.race([results, sleep(20)])
+    await owner.close()
+    await results
+    expect((await client.replay().toArray()).map(({ data }) => data)).toEqual([0, 1, 2])
   })
 })
