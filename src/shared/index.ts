@@ -3,5 +3,5 @@
  * @module walrus-wal/shared
  */
 
-export type { SharedWal, ShareOptions } from '../core/shared-types.js'
 export { shareWal } from './share.js'
+export type { SharedWal, ShareOptions } from './types.js'

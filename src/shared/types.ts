@@ -1,4 +1,4 @@
-import type { AppendableWal, Wal, WalOptions } from './types.js'
+import type { AppendableWal, Wal, WalOptions } from '../core/types.js'
 
 /**
  * Options of `shareWal()`. The options of `openWal()` take effect while this process is the owner. `signal` aborts only
