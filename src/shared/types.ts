@@ -1,11 +1,13 @@
+import type { Caller, ServeOption } from '../calls/types.js'
 import type { AppendableWal, Wal, WalOptions } from '../core/types.js'
 
 /**
  * Options of `shareWal()`. The options of `openWal()` take effect while this process is the owner. `signal` aborts only
  * the call of `shareWal()`.
  */
-export interface ShareOptions<T = unknown, In = T>
-  extends Omit<WalOptions, 'sync' | 'lock' | 'lockTimeoutMs' | 'forceUnlock' | 'fileSystem'> {
+export interface ShareOptions<T = unknown, In = T, Functions = object>
+  extends Omit<WalOptions, 'sync' | 'lock' | 'lockTimeoutMs' | 'forceUnlock' | 'fileSystem'>,
+    ServeOption<T, In, Functions> {
   /** Other processes read only durable entries, so no other policy is supported. */
   sync?: 'always' | undefined
   /**
@@ -15,7 +17,8 @@ export interface ShareOptions<T = unknown, In = T>
    */
   onOwner?: ((owned: Wal<T, In>, signal: AbortSignal) => unknown) | undefined
   /**
-   * Milliseconds that a call waits for an owner and its answer, and that `close()` waits for `onOwner`.
+   * Milliseconds that a request waits for an owner and its answer, and that `close()` waits for `onOwner`. `call()` waits
+   * this long for an owner, and then this long for the function.
    * @defaultValue 10000
    */
   timeoutMs?: number | undefined
@@ -28,14 +31,15 @@ export interface ShareOptions<T = unknown, In = T>
  * Calls can also reject with `WAL_TIMEOUT` or `WAL_BACKPRESSURE` if no owner answers; nothing was appended then. An
  * append rejects with `WAL_OUTCOME_UNKNOWN` if the owner received it and crashed or did not answer in time.
  */
-export interface SharedWal<T, In = T> extends AppendableWal<T, In> {
+export interface SharedWal<T, In = T, Functions = unknown> extends AppendableWal<T, In>, Caller<Functions> {
   /** Whether this object holds the log's lock and serves the others. */
   readonly isOwner: boolean
   /** Requires a `directory` that only this process uses. Run the log's own consumers in `onOwner`. */
   consumer: Wal<T, In>['consumer']
   /**
-   * Waits for the calls of this process, whose tails then end after the last acknowledged entry. The owner first aborts the signal of `onOwner` and waits for it, and finally
-   * hands the log over to another process.
+   * Waits for the calls of this process, whose tails then end after the last acknowledged entry. The owner first aborts
+   * the signal of `onOwner` and waits for it. Then it lets the running functions of `serve` finish, and hands the log
+   * over to another process.
    */
   close(): Promise<void>
 }
