@@ -50,6 +50,21 @@ describe('EntryCache', () => {
     expect(cachedOf(cache, range(1, 500))).toEqual([1])
   })
 
+  it('keeps its entries when its table grows', () => {
+    const cache = new EntryCache(format, () => Infinity)
+    const indexes = range(1001, 1500)
+    for (const index of indexes) cache.add(index, stored(index))
+    expect(cachedOf(cache, indexes)).toEqual(indexes)
+  })
+
+  it('ignores an entry that is larger than a quarter of a page', () => {
+    const cache = new EntryCache(format, () => Infinity)
+    cache.add(1, new Uint8Array(256))
+    cache.add(2, new Uint8Array(257))
+    cache.add(3, new Uint8Array(2000))
+    expect(cachedOf(cache, [1, 2, 3])).toEqual([1])
+  })
+
   it('gives up its memory when the limit decreases', () => {
     let maxBytes = 50_000
     const cache = new EntryCache(format, () => maxBytes)
@@ -126,6 +141,19 @@ describe.each(['binary', 'ndjson'] as const)('cached reads, %s', format => {
     }
   })
 
+  it.runIf(format === 'binary')(
+    'do not return an erased entry that a lagging tail keeps in the tail cache',
+    async () => {
+      const { wal } = await setUp()
+      const tail = wal.tail({ from: 'end' })
+      const index = await wal.append('secret', { key: 'person' })
+      await wal.deleteKey('person', 'deleted')
+      await wal.compact()
+      await expect(wal.get(index)).rejects.toMatchObject({ code: 'WAL_ERASED' })
+      await tail.return?.()
+    },
+  )
+
   it('do not hide corruption from verify()', async () => {
     const { fs, wal } = await setUp()
     const [path] = await segmentsIn(fs)
@@ -194,16 +222,24 @@ it('shares readCacheBytes with the offset tables', async () => {
   onTestFinished(() => void vi.restoreAllMocks())
   const readCacheBytes = 80_000
   const wal = track(await openLog(undefined, { readCacheBytes }))
-  for (let segment = 0; segment < 4; segment++) {
-    await wal.appendBatch(Array(250).fill('x'.repeat(100)))
-    await wal.rotate()
+  const addSegments = async () => {
+    for (let segment = 0; segment < 4; segment++) {
+      await wal.appendBatch(Array(250).fill('x'.repeat(100)))
+      await wal.rotate()
+    }
   }
 
+  await addSegments()
   for (const index of range(1, 1000)) wal.getSync(index)
 
   const entries = add.mock.contexts.at(-1) as EntryCache
   const tables = locate.mock.contexts.at(-1) as OffsetTables
   expect(Math.min(entries.bytes, tables.bytes)).toBeGreaterThan(4000)
   // A quarter is set aside for the tail cache.
+  expect(entries.bytes + tables.bytes).toBeLessThanOrEqual(readCacheBytes * 0.75)
+
+  const tableBytesBefore = tables.bytes
+  await addSegments()
+  expect(tables.bytes).toBeGreaterThan(tableBytesBefore)
   expect(entries.bytes + tables.bytes).toBeLessThanOrEqual(readCacheBytes * 0.75)
 })

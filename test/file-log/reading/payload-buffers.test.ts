@@ -65,6 +65,14 @@ describe('a shared payload', () => {
     await tail.return?.()
   })
 
+  // get() clears a modified cache, so this reader must be the first to come.
+  it('that one reader modifies is still correct for the next new reader', async () => {
+    const { tail, entry } = await tailFromCache()
+    entry.data.fill(0x78)
+    expect((await all(wal.tail({ from: 6 }), 3)).map(({ data }) => String(data))).toEqual(['six', 'seven', 'eight'])
+    await tail.return?.()
+  })
+
   /** Delivers a binary payload, which NDJSON stores as base64, to two waiting tails. */
   async function deliverToTwoTails(entry: Buffer) {
     await open('ndjson', 0)

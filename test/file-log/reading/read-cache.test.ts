@@ -68,6 +68,22 @@ describe('readCacheBytes', () => {
     await wal.close()
   })
 
+  it('of 0 evicts a table that came from an index file', async () => {
+    const counting = new CountingFileSystem(new SimulatedFileSystem())
+    const writer = await openLog(counting.fileSystem)
+    for (let segment = 0; segment < 2; segment++) {
+      await writer.appendBatch(Array(10).fill('x'.repeat(1000)))
+      await writer.rotate()
+    }
+    await writer.close()
+
+    const wal = await openLog(counting.fileSystem, { readCacheBytes: 0 })
+    counting.clear()
+    for (const index of [5, 15, 5]) await wal.get(index)
+    expect(counting.calls(/^open.*\.idx$/)).toBe(3)
+    await wal.close()
+  })
+
   it('of 0 retains only the table in use', async () => {
     expect(await cachedTableBytes(0)).toBeLessThan(10_000)
   })

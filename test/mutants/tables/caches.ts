@@ -66,7 +66,7 @@ export const CACHES: readonly Mutant[] = [
     file: READ_SIDE,
     from: '    this.#entries.clear()\n    this.tailCache.clear()',
     to: '    this.#entries.clear()',
-    suites: ['test/file-log/reading/tail-cache.test.ts'],
+    suites: ['test/file-log/reading/entry-cache.test.ts'],
   },
   {
     name: 'a new cursor does not verify the tail cache',

@@ -4,6 +4,7 @@ const CURSOR = 'src/log/reading/key-cursor.ts'
 const QUEUE = 'src/log/reading/key-queue.ts'
 const FEED = 'src/log/reading/key-feed.ts'
 
+const EDGE_CASES = ['test/file-log/keys/key-cursor.test.ts']
 const READS = { suites: ['test/contract/wal.test.ts'], tests: 'reading by key|a key cursor' }
 const DELETIONS = { suites: ['test/contract/wal.test.ts'], tests: 'deleteKey| deletes |an open key read' }
 
@@ -13,7 +14,7 @@ export const KEY_CURSOR: readonly Mutant[] = [
     file: CURSOR,
     from: '    this.#queue = new KeyQueue(source, options.chunkMaxEntries)\n    this.#resolveAhead()',
     to: '    this.#queue = new KeyQueue(source, options.chunkMaxEntries)',
-    ...READS,
+    suites: EDGE_CASES,
   },
   {
     name: 'a key tail does not resolve again after a truncation',
@@ -55,7 +56,7 @@ export const KEY_CURSOR: readonly Mutant[] = [
     file: CURSOR,
     from: '      this.isFloating = false\n',
     to: '',
-    ...READS,
+    suites: EDGE_CASES,
   },
   {
     name: 'a key tail skips versions that restart at 1',
@@ -76,7 +77,7 @@ export const KEY_CURSOR: readonly Mutant[] = [
     file: CURSOR,
     from: 'if (isStartRemoved) throw truncatedBefore(firstIndex, log.firstIndex)',
     to: '',
-    ...READS,
+    suites: EDGE_CASES,
   },
   {
     name: 'an empty key replay hides removed versions',
@@ -97,7 +98,7 @@ export const KEY_CURSOR: readonly Mutant[] = [
     file: CURSOR,
     from: 'if (isRangeRemoved) throw truncatedBefore(this.from, log.firstIndex)',
     to: '',
-    ...READS,
+    suites: EDGE_CASES,
   },
   {
     name: 'a reverse key replay ends quietly above version 1',
@@ -139,21 +140,21 @@ export const KEY_CURSOR: readonly Mutant[] = [
     file: CURSOR,
     from: 'if (hasMoved) this.#last = undefined',
     to: '',
-    ...READS,
+    suites: EDGE_CASES,
   },
   {
     name: 'a key cursor counts entries that it took back as delivered',
     file: CURSOR,
     from: 'if (isAllTakenBack) this.#firstDelivered = 0',
     to: '',
-    ...DELETIONS,
+    suites: EDGE_CASES,
   },
   {
     name: 'a key chunk ignores chunkMaxBytes',
     file: CURSOR,
     from: 'bytes > chunkMaxBytes || error !== undefined',
     to: 'error !== undefined',
-    ...READS,
+    suites: EDGE_CASES,
   },
   {
     name: 'a key tail stays subscribed when its queue is full',
@@ -167,14 +168,14 @@ export const KEY_CURSOR: readonly Mutant[] = [
     file: CURSOR,
     from: 'index > this.#resolvedIndex && index >= this.from',
     to: 'index >= this.from',
-    ...READS,
+    suites: EDGE_CASES,
   },
   {
     name: 'a key tail accepts entries from the feed after `to`',
     file: CURSOR,
     from: ' && index <= this.to\n    if (!isWanted)',
     to: '\n    if (!isWanted)',
-    ...READS,
+    suites: EDGE_CASES,
   },
   {
     name: 'buffered entries of a key are delivered after their deletion',
@@ -188,7 +189,7 @@ export const KEY_CURSOR: readonly Mutant[] = [
     file: CURSOR,
     from: '    this.#isJustChecked = false\n',
     to: '',
-    ...DELETIONS,
+    suites: EDGE_CASES,
   },
   {
     name: 'a reader with fromVersion skips deleted versions',
@@ -230,7 +231,7 @@ export const KEY_CURSOR: readonly Mutant[] = [
     file: CURSOR,
     from: 'if (!hidesMore && !mayHaveRestarted) return false',
     to: 'if (!hidesMore) return false',
-    ...DELETIONS,
+    suites: EDGE_CASES,
   },
   {
     name: 'a key cursor skips erased entries',
@@ -244,7 +245,7 @@ export const KEY_CURSOR: readonly Mutant[] = [
     file: QUEUE,
     from: 'if (isFull || this.#unread.length > 0)',
     to: 'if (isFull)',
-    ...READS,
+    suites: EDGE_CASES,
   },
   {
     name: 'the key feed does not end a subscription at `to`',

@@ -1,0 +1,139 @@
+// Orders of events that the contract suites do not reach. Each one is the only test of some guard in KeyCursor.
+import { describe, expect, it } from 'vitest'
+import type { Cursor, Wal } from '../../../src/core/types.js'
+import { closeAfterEach, openLog } from '../../helpers/open-log.js'
+import { turns, until, walError } from '../../helpers/waiting.js'
+
+const track = closeAfterEach()
+
+/** Appends one entry per letter in one commit, with that letter as its key. */
+async function appendKeys(wal: Wal<string>, letters: string): Promise<void> {
+  await wal.appendEntries([...letters].map(key => ({ key, data: key })))
+}
+
+async function openWith(letters: string): Promise<Wal<string>> {
+  const wal = track(await openLog())
+  await appendKeys(wal, letters)
+  return wal
+}
+
+async function indexesOf(cursor: Cursor<string>): Promise<number[]> {
+  const entries = await cursor.toArray()
+  return entries.map(({ index }) => index)
+}
+
+describe('a key cursor and head truncation', () => {
+  it('survives the removal of other keys before its first read', async () => {
+    const wal = await openWith('ab')
+    const tail = wal.tail({ key: 'a', from: 2, to: 5 })
+    await appendKeys(wal, 'bba')
+    await wal.truncateBefore(4)
+    expect(await indexesOf(tail)).toEqual([5])
+  })
+
+  it.each([false, true])('fails if `from` is removed before its first read (reverse: %s)', async reverse => {
+    const wal = await openWith('aaaa')
+    const replay = wal.replay({ key: 'a', from: 1, reverse })
+    await wal.truncateBefore(3)
+    expect(await walError(replay.toArray(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
+  })
+
+  it('fails if the version that it was waiting for is removed unread', async () => {
+    const wal = await openWith('ab')
+    const tail = wal.tail({ key: 'a', fromVersion: 2, to: 5 })
+    await appendKeys(wal, 'abb')
+    // This makes the cursor drop its copy of entry 3.
+    await wal.truncateAfter(4)
+    await wal.truncateBefore(4)
+    await appendKeys(wal, 'a')
+    expect(await walError(tail.toArray(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
+  })
+})
+
+describe('a key cursor and deletions', () => {
+  it('counts as new again once a truncation has removed everything that its filter skipped', async () => {
+    const wal = await openWith('baa')
+    const tail = wal.tail({ key: 'a', filter: ({ data }) => data === 'wanted' })
+    const next = tail.next()
+    await until(() => tail.caughtUp)
+
+    await wal.truncateAfter(1)
+    await wal.appendBatch(['x', 'y', 'z'], { key: 'a', deletes: 'key' })
+    await wal.append('wanted', { key: 'a' })
+    expect((await next).value).toMatchObject({ version: 4 })
+  })
+
+  it('looks for a deletion before each chunk if the log has grown', async () => {
+    const wal = await openWith('aaaa')
+    const replay = wal.replay({ key: 'a', chunkMaxEntries: 1 })
+    await replay.next()
+    await appendKeys(wal, 'b')
+    await replay.next()
+
+    await wal.deleteKey('a', 'deleted')
+    await walError(replay.next(), 'WAL_TRUNCATED')
+  })
+
+  it('fails at the deletion of a key that has restarted at a lower version', async () => {
+    const wal = await openWith('aaaa')
+    await wal.deleteKey('a', 'deleted')
+    const tail = wal.tail({ key: 'a' })
+    const first = tail.next()
+    await until(() => tail.caughtUp)
+    await wal.truncateBefore(6)
+    await appendKeys(wal, 'a')
+    expect((await first).value).toMatchObject({ version: 1 })
+
+    await wal.deleteKey('a', 'deleted again')
+    await walError(tail.next(), 'WAL_TRUNCATED')
+  })
+})
+
+describe('a key tail and the feed', () => {
+  it('ignores entries after `to` in the commit that reaches it', async () => {
+    const wal = await openWith('a')
+    const tail = wal.tail({ key: 'a', to: 2 })
+    const indexes = indexesOf(tail)
+    await until(() => tail.caughtUp)
+    await appendKeys(wal, 'aa')
+    expect(await indexes).toEqual([1, 2])
+  })
+
+  it('does not repeat an entry that a lagging feed has yet to pass on', async () => {
+    const wal = await openWith('b')
+    const startsFeed = wal.tail({ key: 'b', from: 2 })
+    await turns()
+
+    // The feed takes many chunks to read these entries, and the new tail finds the last one in the key index first.
+    for (let i = 0; i < 20; i++) wal.submit('x'.repeat(100_000))
+    const index = await wal.append('a', { key: 'a' })
+    const indexes = indexesOf(wal.tail({ key: 'a', to: index + 1 }))
+    await appendKeys(wal, 'a')
+
+    expect(await indexes).toEqual([index, index + 1])
+    await startsFeed.return?.()
+  })
+
+  it('keeps the order if an entry arrives while older ones are only listed', async () => {
+    const wal = await openWith('b')
+    const tail = wal.tail({ key: 'a', from: 2, to: 5 })
+    await turns()
+
+    // The first entry fills the queue, so only the indexes of the next two are kept.
+    await wal.appendBatch(['x'.repeat(1 << 20), 'y', 'z'], { key: 'a' })
+    await turns()
+    await tail.next()
+    await appendKeys(wal, 'a')
+    await turns()
+
+    expect(await indexesOf(tail)).toEqual([3, 4, 5])
+  })
+})
+
+it('a key replay ends each chunk at chunkMaxBytes', async () => {
+  const wal = await openWith('b')
+  await wal.appendBatch(Array(5).fill('x'.repeat(100)), { key: 'a' })
+  const sizes: number[] = []
+  for await (const chunk of wal.replay({ key: 'a', chunkMaxBytes: 250 }).chunks()) sizes.push(chunk.length)
+  expect(sizes).toEqual([2, 2, 1])
+})
