@@ -7,8 +7,9 @@ import { isChild, report, runUntilKilled, tempDirectory } from './demo.js'
 import { type Flight, flights } from './flights.js'
 
 // The sizes are far below the defaults, so that this small import spans many commits and several segments.
-const openFlights = (directory: string) =>
-  openWal(directory, { encoding: json<Flight>(), segmentMaxBytes: 512 * 1024, highWaterMark: 64 * 1024 })
+function openFlights(directory: string) {
+  return openWal(directory, { encoding: json<Flight>(), segmentMaxBytes: 512 * 1024, highWaterMark: 64 * 1024 })
+}
 
 /** Safe to run any number of times: the log records how many flights this producer has stored. */
 async function importFlights(wal: Wal<Flight>) {
@@ -26,6 +27,7 @@ async function rankAirports(wal: Wal<Flight>) {
     airport.departures++
     airport.delay += data.delay
     airports.set(data.origin, airport)
+
     if (index === flights.length) break
   }
   return [...airports.values()].sort((a, b) => b.departures - a.departures)
@@ -42,7 +44,8 @@ if (isChild) {
 } else {
   const directory = tempDirectory()
   console.log(`1. Import ${format(flights.length)} flights into a temporary log, and kill the writer partway.`)
-  const acknowledged = Math.max(...(await runUntilKilled<number>(import.meta.url, [directory], 1)))
+  const reportedIndexes = await runUntilKilled<number>(import.meta.url, [directory], 1)
+  const acknowledged = Math.max(...reportedIndexes)
   console.log(`   Killed with SIGKILL after ${format(acknowledged)} flights were acknowledged.`)
 
   console.log('\n2. Reopen the log.')

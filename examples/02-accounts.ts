@@ -13,15 +13,18 @@ async function loadAccount(wal: Wal<Posting>, key: string) {
   // A deleted key has a version but no entries. Read it first, so that it is never newer than the balance.
   const version = await wal.version(key)
   const postings = await wal.replay({ key }).toArray()
-  const balance = postings.reduce((sum, { data }) => sum + data.cents, 0)
+
+  let balance = 0
+  for (const { data } of postings) balance += data.cents
   return { balance, version: postings.at(-1)?.version ?? version }
 }
 
 /** Resolves to true once the transfer is durable, or to false if funds are insufficient. */
 async function transfer(wal: Wal<Posting>, reference: string, from: string, to: string, cents: number) {
-  for (;;) {
+  while (true) {
     const { balance, version } = await loadAccount(wal, from)
     if (balance < cents) return false
+
     try {
       // One atomic batch. Only the debit depends on the balance, so only it needs a version check.
       await wal.appendEntries([
@@ -31,7 +34,8 @@ async function transfer(wal: Wal<Posting>, reference: string, from: string, to: 
       return true
     } catch (error) {
       // A conflict means that another transfer changed the account first. Reload it and check again.
-      if (!(error instanceof WalError && error.code === 'WAL_WRONG_EXPECTED_VERSION')) throw error
+      const isConflict = error instanceof WalError && error.code === 'WAL_WRONG_EXPECTED_VERSION'
+      if (!isConflict) throw error
     }
   }
 }
@@ -40,7 +44,9 @@ if (isChild) {
   await using wal = await openLedger(process.argv[2]!)
   await wal.append({ reference: 'deposit', cents: 1_000 }, { key: 'ada', expectedVersion: 0 })
   const payments = Array.from({ length: 20 }, async (_, n) => {
-    if (await transfer(wal, `rent-${n}`, 'ada', 'bob', 50)) report(`rent-${n}`)
+    const reference = `rent-${n}`
+    const isAccepted = await transfer(wal, reference, 'ada', 'bob', 50)
+    if (isAccepted) report(reference)
   })
   await Promise.all(payments)
 } else {
@@ -48,11 +54,13 @@ if (isChild) {
   const acknowledged = await runUntilKilled<string>(import.meta.url, [directory], 8)
   await using wal = await openLedger(directory)
   const credits = await wal.replay({ key: 'bob' }).toArray()
-  assert(acknowledged.every(reference => credits.some(({ data }) => data.reference === reference)))
+  const storedReferences = new Set(credits.map(({ data }) => data.reference))
+  for (const reference of acknowledged) assert(storedReferences.has(reference))
   console.log(`The process was killed during 20 transfers. All ${acknowledged.length} acknowledged ones survived.`)
 
-  const available = (await loadAccount(wal, 'ada')).balance
-  const results = await Promise.all(Array.from({ length: 20 }, (_, n) => transfer(wal, `gift-${n}`, 'ada', 'eve', 70)))
+  const { balance: available } = await loadAccount(wal, 'ada')
+  const gifts = Array.from({ length: 20 }, (_, n) => transfer(wal, `gift-${n}`, 'ada', 'eve', 70))
+  const results = await Promise.all(gifts)
   const accepted = results.filter(Boolean).length
   assert.equal(accepted, Math.floor(available / 70))
   console.log(`20 concurrent transfers of 70 cents competed for ${available} cents, and ${accepted} were accepted.`)

@@ -24,7 +24,10 @@ const payments = Array.from({ length: 100 }, (_, n) => ({ id: `payment-${n}`, ce
 
 if (isChild) {
   await using inbox = await openInbox(process.argv[2]!)
-  for (const payment of payments) report(await receive(inbox, payment))
+  for (const payment of payments) {
+    const result = await receive(inbox, payment)
+    report(result)
+  }
 } else {
   const directory = tempDirectory()
   const acknowledged = await runUntilKilled(import.meta.url, [directory], 30)
@@ -32,11 +35,14 @@ if (isChild) {
   assert(inbox.lastIndex >= acknowledged.length)
   console.log(`The receiver was killed after acknowledging ${acknowledged.length} of ${payments.length} payments.`)
 
-  const results = await Promise.all([...payments.toReversed(), ...payments].map(payment => receive(inbox, payment)))
+  const resent = [...payments.toReversed(), ...payments]
+  const results = await Promise.all(resent.map(payment => receive(inbox, payment)))
   const duplicates = results.filter(result => result === 'duplicate').length
   console.log(`The sender resent every payment twice: ${results.length - duplicates} new, ${duplicates} duplicates.`)
 
   const stored = await inbox.replay().toArray()
-  assert.deepEqual(stored.map(entry => entry.key).sort(), payments.map(payment => payment.id).sort())
+  const storedIds = stored.map(entry => entry.key)
+  const sentIds = payments.map(payment => payment.id)
+  assert.deepEqual(storedIds.sort(), sentIds.sort())
   console.log(`The inbox contains each of the ${stored.length} payments once.`)
 }

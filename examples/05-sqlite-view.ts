@@ -48,13 +48,14 @@ async function updateView(directory: string): Promise<Sale[]> {
       },
       { chunkMaxEntries: 50, wholeBatches: true },
     )
+
+    // If the handler fails, `running` rejects and ends the wait.
     await Promise.race([consumer.waitForCaughtUp(), running])
     await consumer.drain()
+
     // The rows have no prototype, so they would not equal plain objects.
-    return db
-      .prepare('SELECT * FROM sold ORDER BY product')
-      .all()
-      .map(row => ({ ...row }) as Sale)
+    const rows = db.prepare('SELECT * FROM sold ORDER BY product').all()
+    return rows.map(row => ({ ...row }) as Sale)
   } finally {
     db.close()
   }
@@ -70,10 +71,14 @@ if (isChild) {
   await Promise.all(sales.map(sale => wal.append(sale)))
   await wal.close()
 
-  const expected = products.map(product => ({
-    product,
-    quantity: sales.reduce((sum, sale) => sum + (sale.product === product ? sale.quantity : 0), 0),
-  }))
+  const expected: Sale[] = []
+  for (const product of products) {
+    let quantity = 0
+    for (const sale of sales) {
+      if (sale.product === product) quantity += sale.quantity
+    }
+    expected.push({ product, quantity })
+  }
 
   const applied = await runUntilKilled<number>(import.meta.url, [directory], 5)
   console.log(`The projection was killed after applying ${applied.at(-1)} of ${sales.length} sales.`)

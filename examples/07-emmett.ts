@@ -15,13 +15,15 @@ const guestList = {
 const handle = CommandHandler<string[], SeatReserved>({ ...guestList, retry: { onVersionConflict: SEATS } })
 
 function reserve(guest: string, guests: string[]): SeatReserved[] {
-  return guests.length < SEATS ? [{ type: 'SeatReserved', data: { guest, at: new Date() } }] : []
+  if (guests.length >= SEATS) return []
+  return [{ type: 'SeatReserved', data: { guest, at: new Date() } }]
 }
 
 const directory = tempDirectory()
 const store = await openEventStore(directory)
 const requests = ['ada', 'bob', 'eve', 'joe', 'kim', 'max']
-const results = await Promise.all(requests.map(guest => handle(store, 'table-1', guests => reserve(guest, guests))))
+const commands = requests.map(guest => handle(store, 'table-1', guests => reserve(guest, guests)))
+const results = await Promise.all(commands)
 await store.close()
 
 const confirmed = results.flatMap(result => result.newEvents).map(event => event.data.guest)

@@ -25,13 +25,17 @@ class TextPlugin extends PgoutputPlugin {
   override parse(buffer: Buffer): Pgoutput.Message {
     this.unhandled++
     const message = super.parse(buffer)
-    if (message.tag === 'relation') for (const column of message.columns) column.parser = text => text
+    if (message.tag === 'relation') {
+      for (const column of message.columns) column.parser = text => text
+    }
     return message
   }
 
   override async start(client: pg.Client, slot: string, lsn: string): Promise<unknown> {
     // This is a second connection, and a failover may have sent it to another server than the one that was checked.
-    if ((await identify(client)).id !== id) throw new Error('The server changed during startup. Start again.')
+    const server = await identify(client)
+    if (server.id !== id) throw new Error('The server changed during startup. Start again.')
+
     // If the publication did not exist when a row changed, PostgreSQL 18 only warns, and omits the row.
     client.on('notice', ({ code, message }) => {
       if (code === '55000') service.emit('error', mismatch(`the server omits changes (${message})`))
@@ -47,6 +51,7 @@ function toChanges(message: Pgoutput.Message): Change[] {
     return message.relations.map(relation => ({ operation: 'truncate', table: tableName(relation) }))
   }
   if (message.tag !== 'insert' && message.tag !== 'update' && message.tag !== 'delete') return []
+
   const change: Change = { operation: message.tag, table: tableName(message.relation) }
   if (message.tag !== 'insert') change.before = message.old ?? message.key ?? undefined
   if (message.tag !== 'delete') change.after = message.new
@@ -54,14 +59,23 @@ function toChanges(message: Pgoutput.Message): Change[] {
 }
 
 // A log sequence number (LSN) is a 64-bit position in PostgreSQL's own WAL, written like 16/B374D848.
-const parseLsn = (lsn: string) => lsn.split('/').reduce((high, low) => (high << 32n) + BigInt(`0x${low}`), 0n)
-const formatLsn = (lsn: bigint) => `${(lsn >> 32n).toString(16)}/${(lsn & 0xffff_ffffn).toString(16)}`
+function parseLsn(lsn: string): bigint {
+  const [high, low] = lsn.split('/')
+  return (BigInt(`0x${high}`) << 32n) + BigInt(`0x${low}`)
+}
+
+function formatLsn(lsn: bigint): string {
+  const high = lsn >> 32n
+  const low = lsn & 0xffff_ffffn
+  return `${high.toString(16)}/${low.toString(16)}`
+}
 
 /** LSNs are comparable only within one timeline of one cluster, so the producer id names both. */
 const producerId = (system: string, timeline: string) => `postgres/${system}/${timeline}`
 
 async function identify(client: pg.Client) {
-  const [{ systemid, timeline, xlogpos }] = (await client.query('IDENTIFY_SYSTEM')).rows
+  const { rows } = await client.query('IDENTIFY_SYSTEM')
+  const { systemid, timeline, xlogpos } = rows[0]
   return { id: producerId(systemid, timeline), systemid, timeline, endLsn: parseLsn(xlogpos) }
 }
 
@@ -73,17 +87,25 @@ async function inspectServer(connectionString: string) {
   const client = new pg.Client({ connectionString, replication: 'database' } as pg.ClientConfig)
   await client.connect()
   try {
-    const [slot] = (await client.query(`SELECT * FROM pg_replication_slots WHERE slot_name = '${SLOT}'`)).rows
+    const slots = await client.query(`SELECT * FROM pg_replication_slots WHERE slot_name = '${SLOT}'`)
+    const slot = slots.rows[0]
     if (!slot) throw new Error(`Replication slot "${SLOT}" does not exist. See examples/README.md.`)
     if (slot.active) throw new Error(`Replication slot "${SLOT}" is in use by server process ${slot.active_pid}.`)
+
     const { rowCount } = await client.query(`SELECT FROM pg_publication WHERE pubname = '${PUBLICATION}'`)
     if (!rowCount) throw new Error(`Publication "${PUBLICATION}" does not exist. See examples/README.md.`)
 
     const { id, systemid, timeline, endLsn } = await identify(client)
-    const history: string = timeline > 1 ? (await client.query(`TIMELINE_HISTORY ${timeline}`)).rows[0].content : ''
     const forks = new Map<string, bigint>()
-    for (const [, parent, lsn] of history.matchAll(/^(\d+)\t(\S+)/gm))
-      forks.set(producerId(systemid, parent!), parseLsn(lsn!))
+    if (timeline > 1) {
+      // Each line of the history names an earlier timeline and the LSN at which it ended.
+      const { rows } = await client.query(`TIMELINE_HISTORY ${timeline}`)
+      const history: string = rows[0].content
+      for (const [, parent, lsn] of history.matchAll(/^(\d+)\t(\S+)/gm)) {
+        forks.set(producerId(systemid, parent!), parseLsn(lsn!))
+      }
+    }
+
     return { id, endLsn, slotLsn: parseLsn(slot.confirmed_flush_lsn) - 1n, forks }
   } finally {
     await client.end()
@@ -104,8 +126,10 @@ if (!connectionString || !directory) {
 
 await using wal = await openWal(directory, { encoding: json<Change>() })
 const { id, endLsn, slotLsn, forks } = await inspectServer(connectionString)
+
 // After a switchover, the log continues on the new timeline if it has nothing that the old one wrote after the fork.
-const earlier = (await wal.producers()).filter(producer => producer.id !== id)
+const producers = await wal.producers()
+const earlier = producers.filter(producer => producer.id !== id)
 for (const { id: other, sequence } of earlier) {
   const fork = forks.get(other)
   if (fork === undefined) throw mismatch(`it was captured from ${other}, but the server is ${id}`)
@@ -113,20 +137,28 @@ for (const { id: other, sequence } of earlier) {
   if (sequence >= fork)
     throw mismatch(`it ends at LSN ${formatLsn(sequence)}, but ${id} forked from ${other} at ${formatLsn(fork)}`)
 }
+
+// The log must end between the slot's position and the end of the server's WAL. A new log starts at the slot.
 const storedLsn = (await wal.lastSequence(id)) ?? earlier[0]?.sequence ?? slotLsn
 const logEnd = `it ends at LSN ${formatLsn(storedLsn)}`
 if (storedLsn >= endLsn) throw mismatch(`${logEnd}, but the server's WAL ends at ${formatLsn(endLsn)}`)
 if (storedLsn < slotLsn)
   throw mismatch(`${logEnd}, but the slot is at ${formatLsn(slotLsn)}, so changes may be missing`)
+
 // Binds the log to this timeline and position before the first change arrives.
 await wal.appendBatch([], { producer: { id, sequence: storedLsn } })
 for (const producer of earlier) await wal.deleteProducer(producer.id)
 
 // A restored file system snapshot keeps its timeline. So if the slot is behind the last stored transaction, the server
 // must send that same transaction again. Until then nothing is acknowledged, so that a restart repeats the check.
-const last = wal.lastIndex >= wal.firstIndex ? (await wal.get(wal.lastIndex))?.headers : undefined
-let expected =
-  last && parseLsn(last['lsn']!) > slotLsn ? { lsn: parseLsn(last['lsn']!), time: last['time'] } : undefined
+let expected: { lsn: bigint; time: string | undefined } | undefined
+if (wal.lastIndex >= wal.firstIndex) {
+  const { headers } = await wal.get(wal.lastIndex)
+  if (headers !== undefined) {
+    const lsn = parseLsn(headers['lsn']!)
+    if (lsn > slotLsn) expected = { lsn, time: headers['time'] }
+  }
+}
 
 const service = new LogicalReplicationService(
   { connectionString },
@@ -141,18 +173,26 @@ let handledLsn = slotLsn
 
 async function commit(changes: Change[], lsn: string, time: string): Promise<void> {
   const sequence = parseLsn(lsn)
+
+  // The server is repeating transactions that the log already has.
   if (expected) {
-    if (sequence === expected.lsn && time === expected.time) expected = undefined
-    else if (sequence >= expected.lsn)
+    const isExpected = sequence === expected.lsn && time === expected.time
+    if (!isExpected && sequence >= expected.lsn) {
       throw mismatch(`the server lacks the transaction at LSN ${formatLsn(expected.lsn)}`)
+    }
+
     console.log(`${lsn} skipped`)
-    if (expected) return
-  } else {
-    if (sequence <= storedLsn) throw mismatch(`${logEnd}, but lacks the transaction at ${lsn}`)
-    const entries = changes.map(data => ({ data, headers: { lsn, time } }))
-    await wal.appendEntries(entries, { producer: { id, sequence } })
-    console.log(`${lsn} stored, changes: ${changes.length}`)
+    if (isExpected) {
+      expected = undefined
+      handledLsn = sequence
+    }
+    return
   }
+
+  if (sequence <= storedLsn) throw mismatch(`${logEnd}, but lacks the transaction at ${lsn}`)
+  const entries = changes.map(data => ({ data, headers: { lsn, time } }))
+  await wal.appendEntries(entries, { producer: { id, sequence } })
+  console.log(`${lsn} stored, changes: ${changes.length}`)
   handledLsn = sequence
 }
 
@@ -171,8 +211,10 @@ service.on('heartbeat', lsn => {
   // The server has decoded its WAL up to here. The end of one record can be the LSN of the next commit, so subtract 1.
   const idleLsn = parseLsn(lsn) - 1n
   if (service.isStop() || plugin.unhandled > 0 || idleLsn <= handledLsn) return
-  if (!expected) handledLsn = idleLsn
-  else if (idleLsn >= expected.lsn) {
+
+  if (!expected) {
+    handledLsn = idleLsn
+  } else if (idleLsn >= expected.lsn) {
     service.emit('error', mismatch(`the server lacks the transaction at LSN ${formatLsn(expected.lsn)}`))
   }
 })
@@ -197,4 +239,8 @@ service.on('start', () => {
   console.log(`capturing after ${formatLsn(storedLsn)}`)
 })
 
-await service.subscribe(plugin, SLOT).finally(() => clearInterval(timer))
+try {
+  await service.subscribe(plugin, SLOT)
+} finally {
+  clearInterval(timer)
+}

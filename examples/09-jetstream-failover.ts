@@ -24,19 +24,26 @@ async function freeAddresses(count: number): Promise<string[]> {
 async function startCluster() {
   const directory = tempDirectory()
   const addresses = await freeAddresses(6)
-  const [servers, routes] = [addresses.slice(0, 3), addresses.slice(3)]
+  const servers = addresses.slice(0, 3)
+  const routes = addresses.slice(3)
+  const routeUrls = routes.map(route => `"nats://${route}"`).join(', ')
+
   const processes = new Map<string, ChildProcess>()
   for (const [n, name] of ['n1', 'n2', 'n3'].entries()) {
     const config = `
       server_name: ${name}
       listen: ${servers[n]}
       jetstream { store_dir: "${name}", sync_interval: always }
-      cluster { name: flights, listen: ${routes[n]}, routes: [ ${routes.map(route => `"nats://${route}"`)} ] }`
+      cluster { name: flights, listen: ${routes[n]}, routes: [ ${routeUrls} ] }`
     writeFileSync(join(directory, `${name}.conf`), config)
+
     const server = spawn('nats-server', ['-c', `${name}.conf`], { cwd: directory, stdio: 'ignore' })
-    await once(server, 'spawn').catch(cause => {
+    try {
+      await once(server, 'spawn')
+    } catch (cause) {
       throw new Error('Cannot start nats-server. Install version 2.12 or later on the PATH.', { cause })
-    })
+    }
+
     server.unref()
     process.prependOnceListener('exit', () => server.kill('SIGKILL'))
     processes.set(name, server)
@@ -52,10 +59,13 @@ console.log('Opened a log that is replicated to three servers.')
 async function* killLeaderPartway(): AsyncGenerator<Flight> {
   yield* flights.slice(0, 8_000)
   await wal.waitForCommit(4_000)
+
   const manager = await jetstreamManager(connection)
-  const leader = (await manager.streams.info('WAL_flights')).cluster!.leader!
+  const info = await manager.streams.info('WAL_flights')
+  const leader = info.cluster!.leader!
   processes.get(leader)!.kill('SIGKILL')
   console.log(`Killed the leader, ${leader}, after ${wal.committedIndex} flights were acknowledged.`)
+
   yield* flights.slice(8_000)
 }
 

@@ -12,21 +12,34 @@ await using wal = await openWal(directory)
 const consumer = new Consumer({ clientId: 'walrus', groupId: `walrus-${randomUUID()}`, bootstrapBrokers: [broker] })
 
 // Offsets count per partition, and start over in a re-created topic, which has a new id.
-const { id: topicId, partitions } = (await consumer.metadata({ topics: [topic] })).topics.get(topic)!
+const metadata = await consumer.metadata({ topics: [topic] })
+const { id: topicId, partitions } = metadata.topics.get(topic)!
 const producerId = (partition: number) => `${topicId}/${partition}`
-const listOffsets = async (timestamp: bigint) =>
-  (await consumer.listOffsets({ topics: [topic], timestamp })).get(topic)!
 
-const ends = await listOffsets(ListOffsetTimestamps.LATEST)
-const offsets = []
-for (const [partition, first] of (await listOffsets(ListOffsetTimestamps.EARLIEST)).entries()) {
+async function listOffsets(timestamp: bigint): Promise<bigint[]> {
+  const offsetsByTopic = await consumer.listOffsets({ topics: [topic], timestamp })
+  return offsetsByTopic.get(topic)!
+}
+
+/** Checks that the partition still continues what the log has stored, and returns the offset to read from. */
+async function resumeOffset(partition: number, first: bigint, end: bigint): Promise<bigint> {
   const id = producerId(partition)
   const last = await wal.lastSequence(id)
-  if (last !== undefined && ends[partition]! <= last) throw new Error(`${id} ends before stored offset ${last}`)
-  if (last !== undefined && first > last + 1n)
-    throw new Error(`${id} has deleted offsets ${last + 1n} to ${first - 1n}`)
+  if (last === undefined) return first
+
+  if (end <= last) throw new Error(`${id} ends before stored offset ${last}`)
+  if (first > last + 1n) throw new Error(`${id} has deleted offsets ${last + 1n} to ${first - 1n}`)
+
   // Resume at the stored offset, not after it, so that the log can verify that it is still the same record.
-  offsets.push({ topic, partition, offset: last === undefined || last < first ? first : last })
+  return last < first ? first : last
+}
+
+const ends = await listOffsets(ListOffsetTimestamps.LATEST)
+const firsts = await listOffsets(ListOffsetTimestamps.EARLIEST)
+const offsets = []
+for (const [partition, first] of firsts.entries()) {
+  const offset = await resumeOffset(partition, first, ends[partition]!)
+  offsets.push({ topic, partition, offset })
 }
 
 // By default, the client jumps to the end of a partition if its offset is out of range.
@@ -37,22 +50,29 @@ const records = await consumer.consume({
   fallbackMode: 'fail',
   autocommit: false,
 })
+
 // It would also skip records of a re-created topic, of a new partition, and of a new leader that has reused offsets.
 // Exit in each case, so that a restart repeats the checks above.
 const epochs = partitions.map(({ leaderEpoch }) => leaderEpoch)
 const changed = () => new Error(`${topic} was re-created, has new partitions or has a new leader. Start again.`)
 consumer.on('client:metadata', ({ topics }) => {
   const now = topics.get(topic)
-  if (now && (now.id !== topicId || now.partitions.some(({ leaderEpoch }, n) => leaderEpoch !== epochs[n]))) {
-    records.destroy(changed())
-  }
+  if (!now) return
+
+  const hasNewEpoch = now.partitions.some(({ leaderEpoch }, n) => leaderEpoch !== epochs[n])
+  if (now.id !== topicId || hasNewEpoch) records.destroy(changed())
 })
 
 /** A log key is 1 to 255 bytes of text. Other Kafka keys get a prefix, so that no two become the same. */
 function toKey(key: Buffer): string {
   const text = key.toString()
-  if (isUtf8(key) && key.length <= 255 && !/^$|^hex:|^sha256:|\p{Cc}/u.test(text)) return text
-  return key.length <= 125 ? `hex:${key.toString('hex')}` : `sha256:${createHash('sha256').update(key).digest('hex')}`
+  const isPrintable = isUtf8(key) && !/\p{Cc}/u.test(text)
+  const fits = key.length >= 1 && key.length <= 255
+  const looksPrefixed = text.startsWith('hex:') || text.startsWith('sha256:')
+  if (isPrintable && fits && !looksPrefixed) return text
+
+  if (key.length <= 125) return `hex:${key.toString('hex')}`
+  return `sha256:${createHash('sha256').update(key).digest('hex')}`
 }
 
 // One chunk is exactly one offset. Never group records by size or timing: a restart would form other groups.
@@ -60,10 +80,14 @@ async function* toChunks() {
   for await (const { partition, offset, leaderEpoch, key, value } of records) {
     // A new leader's records can arrive before its metadata.
     if (leaderEpoch > epochs[partition]!) throw changed()
+
     // With the epoch, a restart detects a replaced record even if it has the same key and value.
-    const headers = { leaderEpoch: String(leaderEpoch), ...(value ? {} : { tombstone: 'true' }) }
+    const headers: Record<string, string> = { leaderEpoch: String(leaderEpoch) }
+    if (!value) headers['tombstone'] = 'true'
+
     const entry = { key: key && toKey(key), data: value ?? Buffer.alloc(0), headers }
     yield { entries: [entry], producer: { id: producerId(partition), sequence: offset } }
   }
 }
+
 await pipeline(records, toChunks, wal.writable({ input: 'batch' }))

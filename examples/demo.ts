@@ -43,6 +43,8 @@ export async function runUntilKilled<Report>(moduleUrl: string, args: string[], 
 export function report(message: unknown): void {
   if (!isChild) return
   process.send!(message)
+  reportsLeft--
+
   // The child signals itself, because on a busy machine it could finish before the parent reacts.
-  if (--reportsLeft === 0) process.kill(process.pid, 'SIGKILL')
+  if (reportsLeft === 0) process.kill(process.pid, 'SIGKILL')
 }

@@ -53,15 +53,20 @@ export async function openEventStore(directory: string): Promise<WalrusEventStor
     const { first, last } = await wal.versions(key)
     const currentStreamVersion = BigInt(last)
     assertExpectedVersionMatchesCurrent(currentStreamVersion, options.expectedStreamVersion, 0n)
-    const { from = 0n, maxCount = currentStreamVersion, to = from + maxCount, schema } = options
+
     // Stop at the version that is returned, even if the stream has grown since.
+    const { from = 0n, maxCount = currentStreamVersion, schema } = options
+    const to = options.to ?? from + maxCount
     const end = Math.min(Number(to), last)
     const limit = end - Number(from)
+
     // Without fromVersion, a replay skips deleted versions but still fails on truncated ones.
     const fromVersion = from + 1n < first ? undefined : Number(from) + 1
     const read = limit > 0 ? await wal.replay({ key, fromVersion, limit }).toArray() : []
     const entries = read.filter(entry => entry.version! <= end)
-    const events = upcastRecordedMessages(await Promise.all(entries.map(toRecordedEvent)), schema?.versioning)
+
+    const recorded = await Promise.all(entries.map(toRecordedEvent))
+    const events = upcastRecordedMessages(recorded, schema?.versioning)
     return { currentStreamVersion, events, streamExists: last > 0 }
   }
 
@@ -81,27 +86,39 @@ export async function openEventStore(directory: string): Promise<WalrusEventStor
     if (events.length === 0) {
       return { nextExpectedStreamVersion: await checkVersion(key, expected), createdNewStream: false }
     }
+
     // A deleted key keeps its version, so this check need not be atomic with the append.
     if (expected === 'STREAM_EXISTS') await checkVersion(key, expected)
-    const exact = expected === 'STREAM_DOES_NOT_EXIST' ? 0n : expected
-    const expectedVersion = typeof exact === 'bigint' ? Number(exact) : undefined
+
+    let expectedVersion: number | undefined
+    if (expected === 'STREAM_DOES_NOT_EXIST') expectedVersion = 0
+    if (typeof expected === 'bigint') expectedVersion = Number(expected)
+
     try {
       const stored = downcastRecordedMessages(events, options.schema?.versioning) as StoredEvent[]
       const { version } = await wal.appendBatch(stored, { key, expectedVersion })
       return { nextExpectedStreamVersion: BigInt(version), createdNewStream: version === events.length }
     } catch (error) {
-      if (!(error instanceof WalError && error.code === 'WAL_WRONG_EXPECTED_VERSION')) throw error
-      throw new ExpectedVersionConflictError(BigInt(error.actual!), expected!)
+      if (error instanceof WalError && error.code === 'WAL_WRONG_EXPECTED_VERSION') {
+        throw new ExpectedVersionConflictError(BigInt(error.actual!), expected!)
+      }
+      throw error
     }
   }
 
   async function aggregateStream(key: string, { evolve, initialState, read }: AggregateOptions) {
     const { events, streamExists, currentStreamVersion: latest } = await readStream(key, read)
-    const lastDeleted = events.length > 0 ? 0n : BigInt((await wal.versions(key)).first - 1)
-    const from = read?.from !== undefined && read.from > lastDeleted ? read.from : lastDeleted
+    const state = events.reduce(evolve, initialState())
+
     // Return the version of the state, so that an append based on a partial read conflicts.
-    const currentStreamVersion = events.at(-1)?.metadata.streamPosition ?? (from < latest ? from : latest)
-    return { currentStreamVersion, state: events.reduce(evolve, initialState()), streamExists }
+    const lastEvent = events.at(-1)
+    if (lastEvent !== undefined) return { currentStreamVersion: lastEvent.metadata.streamPosition, state, streamExists }
+
+    // Without events, the state stands for the versions that were skipped or deleted.
+    const { first } = await wal.versions(key)
+    const skipped = Math.max(Number(read?.from ?? 0n), first - 1)
+    const currentStreamVersion = BigInt(Math.min(skipped, Number(latest)))
+    return { currentStreamVersion, state, streamExists }
   }
 
   // A deleted stream is empty but exists. Otherwise Emmett would expect version 0 and conflict forever.
