@@ -86,7 +86,7 @@ export class IndexWriter {
     const { fs, store, logger } = this.#config
     const { directory, logId } = store
     const sealed = store.segments.slice(0, -1)
-    // Set first, so that a failed write is not retried on every rotation.
+    // This is set before the write, so that a failed write is not retried on every rotation.
     this.#lastCachedId = sealed.at(-1)!.id
     const hasStaleHeader = () => sealed.some(segment => segment instanceof LazySegment && segment.hasStaleHeader)
     if (hasStaleHeader()) return

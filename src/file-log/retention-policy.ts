@@ -25,7 +25,7 @@ export interface RetentionInput<S extends RetainedSegment> extends ExpiryInput<S
   deleteConsumed: boolean
   /** First index that a hold keeps, or Infinity. */
   heldFrom: number
-  /** First index that a running backup still needs, or Infinity. Always honored. */
+  /** The first index that a running backup still needs, or Infinity. Not even `'drop-oldest'` passes it. */
   pinnedFrom: number
   /** Present while a write waits for space. */
   shortage?: {

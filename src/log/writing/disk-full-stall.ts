@@ -46,7 +46,7 @@ export class DiskFullStall {
     this.error = error
     publisher.publishEvent('pause', { error, attempt })
     const fields = { directory, error, attempt, ...(error.heldBy && { heldBy: error.heldBy }) }
-    // A short pause is backpressure. One that lasts needs a person.
+    // A short pause is ordinary backpressure. A pause that lasts needs the attention of an operator.
     const level = attempt === 0 ? 'warn' : 'error'
     if (attempt % ATTEMPTS_PER_WARNING === 0) logger[level](fields, 'no space left, writes paused')
     this.#finishRetry(error)

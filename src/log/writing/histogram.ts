@@ -2,7 +2,7 @@ import type { Histogram } from '../../core/types.js'
 
 /** Quantiles are accurate to within 9%. */
 const BUCKETS_PER_DOUBLING = 8
-/** From 2^-10 (a microsecond, in milliseconds) to 2^30. */
+/** The buckets cover the values from 2^-10 to 2^30. In milliseconds, the lowest is about a microsecond. */
 const LOWEST_EXPONENT = -10
 const BUCKETS = (30 - LOWEST_EXPONENT) * BUCKETS_PER_DOUBLING
 
