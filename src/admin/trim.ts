@@ -1,4 +1,5 @@
 import { resolve } from 'node:path'
+import { assertLittleEndian } from '../codec/byte-order.js'
 import { createFormat } from '../codec/create-format.js'
 import { encodeManifest, MANIFEST_MAGIC, type Manifest } from '../codec/metadata/manifest.js'
 import { listConsumers } from '../consumers/checkpoint-directory.js'
@@ -71,6 +72,7 @@ const optionRules = {
 export async function trimWal(directory: string, options: TrimOptions): Promise<TrimReport> {
   checkArgument('trimWal()', 'directory', directory, rules.directory)
   checkOptions('trimWal()', options, optionRules)
+  assertLittleEndian()
   if ((options?.before === undefined) === (options?.keepBytes === undefined))
     throw invalidOption('trimWal() requires exactly one of the options before and keepBytes')
   const path = resolve(directory)

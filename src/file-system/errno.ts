@@ -4,6 +4,7 @@ const FROM_WINDOWS: Record<string, number> = {
   EACCES: -13,
   EEXIST: -17,
   EXDEV: -18,
+  EISDIR: -21,
   EINVAL: -22,
   ENFILE: -23,
   EMFILE: -24,

@@ -1,5 +1,7 @@
 import { isError, reasonOf, WalError } from '../core/errors.js'
 import { isMissing, isNoSpace } from './errno.js'
+import { platformRules } from './platform.js'
+import { isHeldOpen } from './rename.js'
 
 /** Runs `work` and converts system errors to WAL_IO or WAL_NO_SPACE. Only for operations that are safe to retry. */
 export async function withIoErrors<T>(action: string, path: string, work: () => Promise<T>): Promise<T> {
@@ -19,10 +21,16 @@ export function ioError(action: string, path: string, error: unknown): unknown {
   }
   const code = (error as NodeJS.ErrnoException).code
   if (code === 'ERR_ACCESS_DENIED') return permissionModelError(action, path, error)
-  const advice = ADVICE[code ?? ''] ?? (isMissing(error) ? 'Check that it exists.' : 'See error.cause for details.')
+  const advice = adviceFor(error)
   return new WalError('WAL_IO', `${error.message} while ${action} ${path}; nothing was changed. ${advice}`, {
     cause: error,
   })
+}
+
+function adviceFor(error: NodeJS.ErrnoException): string {
+  if (error.syscall === 'rename' && isHeldOpen(platformRules(), error))
+    return 'Another program may have the file or directory open. Close it, or exclude the directory from antivirus scans.'
+  return ADVICE[error.code ?? ''] ?? (isMissing(error) ? 'Check that it exists.' : 'See error.cause for details.')
 }
 
 /** Explains a denial by `node --permission`. No flag allows fsync, so a log cannot be written in that mode. */

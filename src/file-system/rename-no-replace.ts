@@ -1,9 +1,13 @@
 import { dirname } from 'node:path'
 import { errnoOf } from './errno.js'
+import { isHeldOpen, renameFile } from './rename.js'
 import type { FileSystem } from './types.js'
 
-/** Errors that mean hard links are unavailable: EPERM, EACCES, EXDEV, EMLINK, ENOSYS and ENOTSUP (Linux and macOS). */
-const NO_LINKS: ReadonlySet<number> = new Set([-1, -13, -18, -31, -38, -78, -95, -45])
+/**
+ * Errors that mean hard links are unavailable: EPERM, EACCES, EXDEV, EMLINK, ENOSYS and ENOTSUP (Linux and macOS). On
+ * Windows, exFAT answers ERROR_INVALID_FUNCTION, which libuv reports as EISDIR.
+ */
+const NO_LINKS: ReadonlySet<number> = new Set([-1, -13, -18, -21, -31, -38, -78, -95, -45])
 const EEXIST = -17
 
 /**
@@ -18,7 +22,8 @@ export async function renameNoReplace(fs: FileSystem, temporary: string, path: s
     await fs.link(temporary, path)
   } catch (error) {
     if (errnoOf(error) === EEXIST && (await isSameFile(fs, temporary, path))) return unlinkTemporary(fs, temporary)
-    if (!NO_LINKS.has(errnoOf(error))) throw error
+    // An antivirus program that holds the new file can prevent the link too. The rename waits for it.
+    if (!NO_LINKS.has(errnoOf(error)) && !isHeldOpen(fs, error)) throw error
     return renameIfAbsent(fs, temporary, path)
   }
   if (!isFuse(fs, dirname(path)) || (await isSameFile(fs, temporary, path))) return unlinkTemporary(fs, temporary)
@@ -28,7 +33,7 @@ export async function renameNoReplace(fs: FileSystem, temporary: string, path: s
 
 async function renameIfAbsent(fs: FileSystem, temporary: string, path: string): Promise<void> {
   if ((await fs.stat(path)) !== undefined) throw existsError(path)
-  await fs.rename(temporary, path)
+  await renameFile(fs, temporary, path)
 }
 
 /** Cached per directory, because every rotation needs the answer. */

@@ -1,3 +1,4 @@
+import { assertLittleEndian } from '../codec/byte-order.js'
 import { createFormat } from '../codec/create-format.js'
 import { decodeManifest, MANIFEST_MAGIC, type Manifest } from '../codec/metadata/manifest.js'
 import type { Format, FormatName } from '../codec/record/format.js'
@@ -46,6 +47,7 @@ export interface Headerless {
  * @throws WAL_NOT_FOUND, WAL_UNSUPPORTED_VERSION, WAL_IO
  */
 export async function surveyLog(fs: FileSystem, directory: string): Promise<Survey> {
+  assertLittleEndian()
   const findings: Finding[] = []
   const stored = await readStoredManifest(fs, directory, findings)
   const watermark = stored && (await readWatermark(fs, directory, stored.logId))

@@ -1,3 +1,4 @@
+import { renameFile } from '../../file-system/rename.js'
 import { createTempFile } from '../../file-system/temp-file.js'
 import { writeFully } from '../../file-system/transfer.js'
 import type { FileSystem } from '../../file-system/types.js'
@@ -17,7 +18,7 @@ export async function writeCache(
   const file = await createTempFile(fs, temporary)
   try {
     await writeFully(file, bytes, 0).finally(() => file.close())
-    await fs.rename(file.path, path)
+    await renameFile(fs, file.path, path)
   } catch (error) {
     await fs.unlink(file.path).catch(() => undefined) // Otherwise deleted by the next open.
     throw error

@@ -1,3 +1,4 @@
+import { assertLittleEndian } from '../../codec/byte-order.js'
 import { startsUncompressed } from '../../codec/compression/members.js'
 import {
   type DurableWatermark,
@@ -32,6 +33,7 @@ export async function readCatalog(fs: FileSystem, directory: string): Promise<Ca
 
 /** Throws WAL_NOT_FOUND unless `directory` contains a manifest or a segment. */
 export async function assertIsLog(fs: FileSystem, directory: string): Promise<void> {
+  assertLittleEndian()
   if ((await withIoErrors('inspecting', directory, () => fs.stat(directory))) !== undefined) {
     const catalog = await withIoErrors('listing', directory, () => readCatalog(fs, directory))
     if (catalog.hasManifest || catalog.segments.length > 0) return
@@ -45,6 +47,7 @@ export function noLog(directory: string): WalError {
 
 /** Throws WAL_CORRUPT (kind 'manifest') if the manifest is missing or invalid, or WAL_UNSUPPORTED_VERSION. */
 export async function readManifest(fs: FileSystem, directory: string): Promise<Manifest> {
+  assertLittleEndian()
   const path = `${directory}/${MANIFEST_NAME}`
   const found = await TwoSlotFile.read(fs, path, MANIFEST_MAGIC)
   if (found.kind === 'missing') throw corruptManifestError(path, 'is missing')

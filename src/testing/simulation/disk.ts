@@ -1,7 +1,7 @@
-import { sep } from 'node:path'
 import type { Identity } from '../../file-system/types.js'
 import { errnoError } from './errors.js'
 import { FileNode } from './file-node.js'
+import { toSimulatedPath } from './path.js'
 import { Survival } from './survival.js'
 
 /** The entries of a directory as processes see them, and as they are on disk. */
@@ -39,7 +39,6 @@ interface ResolvedPath {
 }
 
 const ROOT = 1
-const SEPARATOR = sep === '\\' ? /[\\/]/ : '/'
 
 /** The state of the simulated disk and page cache. `SimulatedFileSystem` adds asynchrony and faults. */
 export class Disk {
@@ -359,5 +358,7 @@ function renameConflict(source: Node, target: Node): 'EISDIR' | 'ENOTDIR' | 'ENO
 }
 
 function splitPath(path: string): string[] {
-  return path.split(SEPARATOR).filter(name => name !== '' && name !== '.')
+  return toSimulatedPath(path)
+    .split('/')
+    .filter(name => name !== '' && name !== '.')
 }
