@@ -24,7 +24,9 @@ it('refuses a big-endian CPU before it creates or decodes anything', async () =>
   })
 
   const calls = [
-    ...[openWal, followWal, shareWal, inspectWal, verifyWal].map(call => () => call(log)),
+    ...[openWal, followWal, shareWal, inspectWal, verifyWal].map(
+      (call: (path: string) => Promise<unknown>) => () => call(log),
+    ),
     () => repairWal(log, { strategy: 'salvage' }),
     () => trimWal(log, { before: 1 }),
     () => backupWal(log, target),
