@@ -1,4 +1,5 @@
 import type { Mutant } from './mutant.js'
+import { AGGREGATES } from './tables/aggregates.js'
 import { CACHES } from './tables/caches.js'
 import { CODEC } from './tables/codec.js'
 import { COMPACTION } from './tables/compaction.js'
@@ -18,6 +19,7 @@ import { STREAMS } from './tables/streams.js'
 import { WRITING } from './tables/writing.js'
 
 export const MUTANTS: readonly Mutant[] = [
+  ...AGGREGATES,
   ...CACHES,
   ...CODEC,
   ...COMPRESSION,
