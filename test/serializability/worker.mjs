@@ -111,7 +111,12 @@ async function open() {
       reconnectTimeWait: 200,
       waitOnFirstConnect: true,
     })
-    const service = await serveJetStreamWal(connection, 'lists', { ...options, serve, durability: 'disk', reconnectGraceMs: 1000 })
+    const service = await serveJetStreamWal(connection, 'lists', {
+      ...options,
+      serve,
+      durability: 'disk',
+      reconnectGraceMs: 1000,
+    })
     return { execute: request => service.call('execute', request), close: () => service.close() }
   }
 
