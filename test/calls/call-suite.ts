@@ -78,11 +78,11 @@ const THROWN: Record<string, unknown> = {
 
 type Start = (serve: ReturnType<typeof testService>['serve']) => Promise<Caller<TestFunctions>>
 
-/** The behavior of call() that no transport may change. `limit` is the transport's size limit in bytes. */
-export function callSuite(title: string, limit: number, start: Start): void {
+/** The behavior of call() that no transport may change. `sizeLimit` returns the transport's size limit in bytes. */
+export function callSuite(title: string, sizeLimit: () => number, start: Start): void {
   async function setUp() {
     const service = testService()
-    return { ...service, caller: await start(service.serve) }
+    return { ...service, limit: sizeLimit(), caller: await start(service.serve) }
   }
   const errorOf = (call: Promise<unknown>) => call.then(() => expect.unreachable()).catch(error => error)
 
@@ -101,12 +101,12 @@ export function callSuite(title: string, limit: number, start: Start): void {
     })
 
     it('refuses arguments that JSON would change or that are too large, and runs nothing', async () => {
-      const { caller, runs } = await setUp()
+      const { caller, runs, limit } = await setUp()
       for (const value of [...Object.values(CHANGED_BY_JSON), undefined])
         await expect(caller.call('echo', 1, value)).rejects.toThrow(
           /JSON would change .* arguments\[1\].*Nothing was run/,
         )
-      await expect(caller.call('echo', 'é'.repeat(limit / 2))).rejects.toMatchObject({ code: 'WAL_ENTRY_TOO_LARGE' })
+      expect(await errorOf(caller.call('echo', 'é'.repeat(limit / 2)))).toMatchObject({ code: 'WAL_ENTRY_TOO_LARGE' })
       expect(runs).toEqual([])
 
       const largest = 'x'.repeat(limit - 100)
@@ -114,7 +114,7 @@ export function callSuite(title: string, limit: number, start: Start): void {
     })
 
     it('says that the function ran if its result or error cannot be sent', async () => {
-      const { caller } = await setUp()
+      const { caller, limit } = await setUp()
       const calls = Object.keys(CHANGED_BY_JSON).map(name => caller.call('result', name))
       calls.push(caller.call('text', limit), caller.call('fail', 'getter'))
 

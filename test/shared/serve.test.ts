@@ -16,12 +16,20 @@ function fixture() {
 }
 
 describe.skipIf(process.platform === 'win32')('call() on a shared log', () => {
-  callSuite('in the owner', CALL_LIMIT.bytes, serve => fixture().join({ serve }))
-  callSuite('in another member', CALL_LIMIT.bytes, async serve => {
-    const { join } = fixture()
-    await join({ serve })
-    return join({ serve: undefined })
-  })
+  callSuite(
+    'in the owner',
+    () => CALL_LIMIT.bytes,
+    serve => fixture().join({ serve }),
+  )
+  callSuite(
+    'in another member',
+    () => CALL_LIMIT.bytes,
+    async serve => {
+      const { join } = fixture()
+      await join({ serve })
+      return join({ serve: undefined })
+    },
+  )
 
   it('infers names, arguments and results from serve', async () => {
     await using wal = await shareWal(fixture().directory, {

@@ -1,0 +1,143 @@
+import type { Msg } from '@nats-io/nats-core'
+import { REPEAT_ADVICE } from '../calls/messages.js'
+import { WalError } from '../core/errors.js'
+import type { HealthReport } from '../core/types.js'
+import { monotonic } from '../util/timers.js'
+import { callSubjects, type OwnerNotice, REFUSED, RUNNING, TICK_MS } from './call-protocol.js'
+import { randomId } from './control.js'
+import { toWalError } from './errors.js'
+import type { Session } from './session.js'
+
+/** An owner that has missed this many notices may be frozen, so new calls wait instead of risking an unknown outcome. */
+const MISSED_NOTICES = 4
+const NO_RESPONDERS = 503
+
+interface SentCall {
+  readonly address: string
+  /** Silence is counted in ticks instead of time, so that a blocked event loop here is not blamed on the owner. */
+  silentTicks: number
+  resolve(reply: string | undefined): void
+  reject(error: WalError): void
+}
+
+/** Tracks which host is the owner, and sends calls to it. */
+export class CallClient {
+  readonly #session: Session
+  readonly #subjects: ReturnType<typeof callSubjects>
+  readonly #inbox: string
+  readonly #maxSilenceMs: number
+  readonly #onOwnerFound: () => void
+  readonly #subscribed = new Set<string>()
+  readonly #sent = new Map<string, SentCall>()
+  #lastCallNumber = 0
+  #notice: (OwnerNotice & { receivedAt: number }) | undefined
+
+  constructor(session: Session, maxSilenceMs: number, onOwnerFound: () => void) {
+    this.#session = session
+    this.#subjects = callSubjects(session.logName)
+    this.#inbox = this.#subjects.replyPrefix + randomId()
+    this.#maxSilenceMs = maxSilenceMs
+    this.#onOwnerFound = onOwnerFound
+  }
+
+  /** Where to send a call now, if anywhere. The NATS client discards what is published while it reconnects. */
+  get address(): string | undefined {
+    const notice = this.#noticeWithin(MISSED_NOTICES * TICK_MS)
+    const isConnected = this.#session.connection.info !== undefined
+    return notice?.isServing && isConnected ? notice.address : undefined
+  }
+
+  /** The owner's last report. It outlasts a clean handover, which is therefore not a health problem. */
+  get ownerHealth(): HealthReport | undefined {
+    return this.#noticeWithin(this.#maxSilenceMs)?.health
+  }
+
+  /** Subscribes until the session closes. Rejects if a permission is missing. Can be repeated. */
+  async listen(noticeSubject: string): Promise<void> {
+    // A denied publish() reports no error, so calls would only time out.
+    const published = [noticeSubject, `${this.#subjects.addressPrefix}nobody`, `${this.#inbox}.0`]
+    await Promise.all(published.map(subject => this.#session.assertCanPublish(subject)))
+
+    await this.#subscribe(`${this.#inbox}.*`, message => this.#receiveAnswer(message))
+    await this.#subscribe(noticeSubject, message => this.#receiveNotice(message))
+  }
+
+  /** Resolves with the reply, or with undefined if the call is known not to have run. */
+  send(address: string, text: string): Promise<string | undefined> {
+    const reply = `${this.#inbox}.${++this.#lastCallNumber}`
+    try {
+      this.#session.connection.publish(address, text, { reply })
+    } catch (error) {
+      throw toWalError(this.#session.name, 'sending a call to', error)
+    }
+    return new Promise((resolve, reject) => this.#sent.set(reply, { address, silentTicks: 0, resolve, reject }))
+  }
+
+  /** Gives up the calls of which nothing was heard for too long. Must be called every TICK_MS. */
+  tick(): void {
+    for (const [subject, call] of this.#sent) {
+      // The first tick can come right after the call was sent, so it does not count.
+      const silentMs = call.silentTicks * TICK_MS
+      call.silentTicks++
+      if (silentMs < this.#maxSilenceMs) continue
+
+      this.#sent.delete(subject)
+      const message = `The owner of ${this.#session.name} did not answer a call for ${silentMs} ms. The function may or may not have run. ${REPEAT_ADVICE}`
+      call.reject(new WalError('WAL_OUTCOME_UNKNOWN', message))
+    }
+  }
+
+  async #subscribe(subject: string, onMessage: (message: Msg) => void): Promise<void> {
+    if (this.#subscribed.has(subject)) return
+    await this.#session.subscribe(subject, onMessage)
+    this.#subscribed.add(subject)
+  }
+
+  #noticeWithin(maxAgeMs: number): OwnerNotice | undefined {
+    const notice = this.#notice
+    return notice !== undefined && monotonic() - notice.receivedAt <= maxAgeMs ? notice : undefined
+  }
+
+  #receiveNotice(message: Msg): void {
+    const notice = parseNotice(message)
+    if (!notice?.address.startsWith(this.#subjects.addressPrefix)) return
+
+    if (notice.isServing) {
+      this.#notice = { ...notice, receivedAt: monotonic() }
+      this.#onOwnerFound()
+    } else {
+      this.#stopUsing(notice.address)
+    }
+  }
+
+  #receiveAnswer(message: Msg): void {
+    const call = this.#sent.get(message.subject)
+    if (call === undefined) return
+
+    const text = message.string()
+    if (text === RUNNING) {
+      call.silentTicks = 0
+      return
+    }
+
+    const hasNotRun = text === REFUSED || message.headers?.code === NO_RESPONDERS
+    if (hasNotRun) this.#stopUsing(call.address)
+    this.#sent.delete(message.subject)
+    call.resolve(hasNotRun ? undefined : text)
+  }
+
+  /** Lasts until the next notice. A successor's notice may already have arrived. */
+  #stopUsing(address: string): void {
+    if (this.#notice?.address === address) this.#notice.isServing = false
+  }
+}
+
+/** Returns undefined for anything else, such as the empty message that checks the permissions. */
+function parseNotice(message: Msg): OwnerNotice | undefined {
+  try {
+    const notice = message.json<OwnerNotice>()
+    return typeof notice.address === 'string' && Array.isArray(notice.health.reasons) ? notice : undefined
+  } catch {
+    return undefined
+  }
+}

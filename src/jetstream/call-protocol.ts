@@ -1,0 +1,43 @@
+/*
+ * The core NATS messages of serveJetStreamWal(). None of them is stored, and NATS delivers each at most once.
+ *
+ * - At every tick, the owner publishes an OwnerNotice with its address. Each ownership has a new address.
+ * - A host sends a call to that address. It sends the call again only after REFUSED or the server's "no responders".
+ * - At every tick, the owner answers each unfinished call with RUNNING. A caller can therefore tell a slow function from
+ *   a lost message or a lost owner, without waiting for the whole timeout.
+ */
+import type { NatsConnection } from '@nats-io/nats-core'
+import type { SizeLimit } from '../calls/messages.js'
+import type { HealthReport } from '../core/types.js'
+
+export const TICK_MS = 250
+
+/** The owner has not run the call and never will. */
+export const REFUSED = 'refused'
+export const RUNNING = 'running'
+
+export interface OwnerNotice {
+  /** The subject that receives calls. */
+  address: string
+  /** False in the last notice of a clean handover. */
+  isServing: boolean
+  health: HealthReport
+}
+
+/** All subjects share one prefix, which the permission `wal.<name>.*` of writers and followers does not cover. */
+export function callSubjects(logName: string) {
+  const prefix = `wal.${logName}.calls`
+  return {
+    /** Takes the scope from a subject of the JetStream stream, to keep logs with the same name apart. */
+    notices: (streamSubject: string) => `${prefix}.owner${/@.*/.exec(streamSubject)?.[0] ?? ''}`,
+    addressPrefix: `${prefix}.to.`,
+    replyPrefix: `${prefix}.reply.`,
+  }
+}
+
+/** The default of nats-server. It applies while the client is reconnecting and does not know the server's value. */
+const DEFAULT_MAX_PAYLOAD = 1 << 20
+
+export function payloadLimit(connection: NatsConnection): SizeLimit {
+  return { bytes: connection.info?.max_payload ?? DEFAULT_MAX_PAYLOAD, name: 'max_payload of the NATS server' }
+}

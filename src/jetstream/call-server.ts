@@ -1,0 +1,164 @@
+import type { Msg, Subscription } from '@nats-io/nats-core'
+import type { CallRunner } from '../calls/call-runner.js'
+import { reasonOf } from '../core/errors.js'
+import { internalsOf } from '../core/internals.js'
+import type { HealthReport, Logger, Wal } from '../core/types.js'
+import { health } from '../telemetry/health.js'
+import { pauseOrAbort, settlesWithin, systemClock } from '../util/clock.js'
+import { callSubjects, type OwnerNotice, payloadLimit, REFUSED, RUNNING, TICK_MS } from './call-protocol.js'
+import { randomId } from './control.js'
+import type { Session } from './session.js'
+
+export interface CallServerConfig {
+  session: Session
+  owned: Wal<unknown, never>
+  runner: CallRunner
+  noticeSubject: string
+  timeoutMs: number
+  logger: Logger
+}
+
+/** Answers calls and runs `onOwner`, from when this host has opened the log until it gives the log up. */
+export class CallServer {
+  readonly #config: CallServerConfig
+  readonly #address: string
+  readonly #replyPrefix: string
+  /** The reply subjects of the calls that are running for other hosts. */
+  readonly #unanswered = new Set<string>()
+  readonly #resigning = new AbortController()
+  #subscription: Subscription | undefined
+  #task: Promise<void> = Promise.resolve()
+  #taskFailure: { error: unknown } | undefined
+  #isStopped = false
+
+  constructor(config: CallServerConfig) {
+    const { addressPrefix, replyPrefix } = callSubjects(config.session.logName)
+    this.#config = config
+    this.#address = addressPrefix + randomId()
+    this.#replyPrefix = replyPrefix
+  }
+
+  /**
+   * Whether a call may start now. Fencing stops only the appends of a replaced writer, so a function could still answer
+   * from old state. The log reports a `problem` once its ownership is unconfirmed for as long as a standby waits. That
+   * also covers the calls which a frozen process finds in its socket when it continues.
+   */
+  get isServing(): boolean {
+    const { owned } = this.#config
+    const isUsable = owned.status === 'open' || owned.status === 'paused'
+    const isStarted = this.#subscription !== undefined && !this.#isStopped
+    return isStarted && isUsable && internalsOf(owned)!.log.problem === undefined
+  }
+
+  async start(): Promise<void> {
+    const { session } = this.#config
+    const subscribe = () => session.subscribe(this.#address, message => this.#receive(message))
+    this.#subscription = await session.retry('serving', subscribe)
+    this.tick()
+  }
+
+  /** Runs a call of this host. Check `isServing` first. */
+  run(text: string): Promise<string> {
+    return this.#config.runner.run(text, payloadLimit(this.#config.session.connection))
+  }
+
+  runOnOwner(onOwner: (owned: Wal<unknown, never>, signal: AbortSignal) => unknown): void {
+    const { owned, session, logger } = this.#config
+    const { signal } = this.#resigning
+    const run = async () => void (await onOwner(owned, signal))
+    this.#task = run().catch(error => {
+      const isStopRequested = signal.aborted && (error === signal.reason || error?.name === 'AbortError')
+      // A takeover fails the log, and with it whatever uses the log.
+      if (isStopRequested || owned.status === 'failed') return
+      this.#taskFailure = { error }
+      logger.error({ log: session.name, error }, 'onOwner failed')
+    })
+  }
+
+  health(): HealthReport {
+    const { status, reasons } = health(this.#config.owned)
+    if (this.#taskFailure) reasons.push(`onOwner has failed: ${reasonOf(this.#taskFailure.error)}.`)
+    return { ok: reasons.length === 0, status, reasons }
+  }
+
+  /** Must be called every TICK_MS. */
+  tick(): void {
+    if (this.isServing) this.#publishNotice()
+    for (const subject of this.#unanswered) this.#publish(subject, RUNNING)
+  }
+
+  /** Aborts the signal of `onOwner`, and waits for it and for the running functions. Calls are still served. */
+  async resign(): Promise<void> {
+    const { runner, timeoutMs, session, logger } = this.#config
+    if (this.#resigning.signal.aborted) return
+    this.#resigning.abort()
+
+    const [hasStopped] = await Promise.all([
+      settlesWithin(systemClock, this.#task, timeoutMs),
+      runner.waitForRunning(timeoutMs),
+    ])
+    if (!hasStopped) logger.warn({ log: session.name, timeoutMs }, 'onOwner did not stop in time')
+  }
+
+  /**
+   * Hands the log over:
+   *
+   * 1. Refuse new calls, and tell the other hosts to hold theirs for the next owner.
+   * 2. Answer the calls that are running, and close the log. That lets a standby take over.
+   * 3. Keep refusing for another tick. A cluster silently drops a message whose subscription has just ended on another
+   *    server, so a call that is still on its way would get an unknown outcome.
+   */
+  async stop(): Promise<void> {
+    const { owned, runner, timeoutMs } = this.#config
+    this.#isStopped = true
+    this.#publishNotice()
+
+    await this.resign()
+    await runner.stop(timeoutMs)
+    try {
+      await owned.close()
+    } finally {
+      await pauseOrAbort(systemClock, TICK_MS)
+      this.#subscription?.unsubscribe()
+    }
+  }
+
+  #receive(message: Msg): void {
+    // Otherwise a sender could make this host publish to any subject that it may use, such as that of the entries.
+    const subject = message.reply
+    if (!subject?.startsWith(this.#replyPrefix)) return
+    if (!this.isServing) {
+      this.#publish(subject, REFUSED)
+      return
+    }
+
+    let replied: Promise<string>
+    try {
+      replied = this.run(message.string())
+    } catch (error) {
+      this.#config.logger.warn({ log: this.#config.session.name, error }, 'ignored a malformed call')
+      return
+    }
+
+    this.#unanswered.add(subject)
+    void replied.then(reply => {
+      this.#unanswered.delete(subject)
+      this.#publish(subject, reply)
+    })
+  }
+
+  #publishNotice(): void {
+    const notice: OwnerNotice = { address: this.#address, isServing: !this.#isStopped, health: this.health() }
+    this.#publish(this.#config.noticeSubject, JSON.stringify(notice))
+  }
+
+  /** Never throws. Callers handle a missing message like one that the network has lost. */
+  #publish(subject: string, text: string): void {
+    const { session, logger } = this.#config
+    try {
+      session.connection.publish(subject, text)
+    } catch (error) {
+      logger.debug({ log: session.name, error }, 'cannot publish to callers')
+    }
+  }
+}
