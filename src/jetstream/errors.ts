@@ -1,7 +1,7 @@
 import { reasonOf, WalError } from '../core/errors.js'
 
 // JetStream error codes (`err_code`), from server/errors.json in nats-server.
-export const NO_SUITABLE_PEERS = 10005
+const NO_SUITABLE_PEERS = 10005
 export const STREAM_EXISTS = 10058
 export const STREAM_NOT_FOUND = 10059
 export const NOT_CLUSTERED = 10074
@@ -44,6 +44,15 @@ export function isOutOfSpace(error: unknown): boolean {
   return code === STORE_FAILED ? /maximum (bytes|messages)/.test(reasonOf(error)) : LIMIT_EXCEEDED.includes(code)
 }
 
+/**
+ * Whether a stream cannot be created because too few servers are running. The description says "peer offline" for a
+ * known server, "miscellaneous issue" for one that has not reported its limits yet, and gives no reason if a server has
+ * never joined (selectPeerGroup in server/jetstream_cluster.go). Waiting does not help against the other reasons.
+ */
+function lacksServers(error: unknown): boolean {
+  return serverCode(error) === NO_SUITABLE_PEERS && /offline|miscellaneous|placement$/.test(apiError(error)!.message)
+}
+
 export function isConflict(error: unknown): boolean {
   return WRONG_LAST_SEQUENCE.includes(serverCode(error))
 }
@@ -83,7 +92,7 @@ export function isRejection(error: unknown): boolean {
     return (
       isPermissionDenied(error) || isSubscriptionLimit(error) || findCause(error, 'InvalidArgumentError') !== undefined
     )
-  if (TRANSIENT.includes(response.code)) return false
+  if (TRANSIENT.includes(response.code) || lacksServers(response)) return false
   return response.status < 500 || PERMANENT.includes(response.code) || isOutOfSpace(response)
 }
 
@@ -115,6 +124,8 @@ function nextStep(cause: unknown): string {
   if ([MAX_BYTES_REQUIRED, STREAM_CAP_EXCEEDED].includes(serverCode(cause)))
     return "Set the maxBytes option to a size within the account's limits."
   if (serverCode(cause) === BATCH_TOO_LARGE) return "Raise limits.batch.max_msgs in the server's jetstream block."
+  if (lacksServers(cause))
+    return 'Each of the replicas (default 3) needs its own running JetStream server. Start the missing servers.'
   if (isOutOfSpace(cause)) return 'Free storage or raise the limit.'
   if (isSubscriptionLimit(cause)) return 'Raise max_subscriptions or use another connection.'
   if (isNoResponders(cause)) return 'Check that JetStream is running, and the domain or apiPrefix option.'

@@ -35,9 +35,10 @@ export class NatsCluster {
     return cluster
   }
 
-  startNode(name: string): void {
+  startNode(name: string, editConfig = (config: string) => config): void {
     const path = join(this.#directory, `${name}.conf`)
-    writeFileSync(path, this.rewriteAddresses(readFileSync(fromRoot(`docs/cluster/${name}.conf`), 'utf8')))
+    const config = editConfig(readFileSync(fromRoot(`docs/cluster/${name}.conf`), 'utf8'))
+    writeFileSync(path, this.rewriteAddresses(config))
     const log = join(this.#directory, `${name}.log`)
     const [command, ...args] = [...(this.networks?.commandPrefix(name) ?? []), serverCommand(), '-c', path, '-l', log]
     this.#processes.set(name, spawn(command!, args, { stdio: 'ignore', cwd: this.#directory }))

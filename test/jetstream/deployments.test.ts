@@ -2,9 +2,10 @@ import { appendFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { Kvm } from '@nats-io/kv'
-import { describe, expect, it, vi } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { range } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
+import { NatsCluster } from './cluster.js'
 import { intercept, withoutCheckpointUpdates } from './connections.js'
 import { eventually, openFollower, openWriter, startNodes, startServer, storedData } from './helpers.js'
 import { freePort } from './server.js'
@@ -209,4 +210,25 @@ describe('opening', () => {
       expect(await rejection(open(nc, 'orders', { signal, timeoutMs: 1e9, requestTimeoutMs: 1e9 }))).toBe(signal.reason)
     }
   })
+})
+
+it('waits for the third server of a new cluster, and says what is missing if it does not come', async () => {
+  const cluster = await NatsCluster.start({ running: false })
+  onTestFinished(() => cluster.remove())
+  // A new cluster elects a leader once as many servers have joined as there are routes.
+  cluster.startNode('n1', config => config.replace('nats://127.0.0.1:6222, ', ''))
+  cluster.startNode('n2', config => config.replace('nats://127.0.0.1:6223, ', ''))
+  const nc = await cluster.connect('n1')
+
+  // The two servers have elected a leader once they can place a single replica.
+  const { streams } = await jetstreamManager(nc, { checkAPI: false, timeout: 500 })
+  await eventually(() => streams.add({ name: 'probe' }).catch(() => false))
+  const error = await walError(openWriter(nc, 'orders', { timeoutMs: 3000 }), 'WAL_IO')
+  expect(error.message).toMatch(/no suitable peers.*replicas.*Start the missing servers/)
+
+  const opening = openWriter(nc, 'orders', { timeoutMs: 60_000 })
+  cluster.startNode('n3')
+  const wal = await opening
+  expect(await wal.append('first')).toBe(1)
+  await wal.close()
 })
