@@ -3,57 +3,93 @@ import { open, rename, rm } from 'node:fs/promises'
 import { dirname, resolve } from 'node:path'
 import { json, openWal, snapshotStore } from 'walrus-wal'
 
-/** A change without a value deletes its key. */
-type Change = { key: string; value?: string }
+const MiB = 1024 * 1024
 
-export async function openStore(directory: string) {
+/** A change without a value deletes its key. */
+type Change<Value> = { key: string; value?: Value }
+
+export async function openStore<Value = unknown>(directory: string) {
   // Truncation frees only whole segments, so keep them small.
-  const wal = await openWal(`${directory}/log`, { encoding: json<Change>(), segmentMaxBytes: 1 << 20 })
-  const snapshots = snapshotStore<Map<string, string>>(`${directory}/snapshots`, { logger: console })
-  const fail = (error: unknown) => wal.close().then(() => Promise.reject(error))
-  const snapshot = await snapshots.load(wal).catch(fail)
-  const state = snapshot?.state ?? new Map<string, string>()
-  let [applied, snapshotBytes, changedBytes] = [snapshot?.index ?? 0, snapshot?.bytes ?? 0, 0]
+  const wal = await openWal(`${directory}/log`, { encoding: json<Change<Value>>(), segmentMaxBytes: MiB })
+  const snapshots = snapshotStore<Map<string, Value>>(`${directory}/snapshots`, { logger: console })
+
+  let state = new Map<string, Value>()
+  let appliedIndex = 0
+  let snapshotBytes = 0
+  let changedBytes = 0
+  let isCheckpointQueued = false
+  // Checkpoints and backups run one at a time.
   let queue: Promise<unknown> = Promise.resolve()
 
-  function apply({ key, value }: Change, index: number) {
-    // Counts the old value too, so that deletions also lead to a checkpoint.
-    changedBytes += 64 + key.length + (value?.length ?? 0) + (state.get(key)?.length ?? 0)
+  function apply({ key, value }: Change<Value>, index: number) {
+    // Count the old value too, so that deletions also lead to a checkpoint.
+    changedBytes += 64 + JSON.stringify([key, value, state.get(key)]).length
+
     if (value === undefined) state.delete(key)
     else state.set(key, value)
-    applied = index
+    appliedIndex = index
   }
+
+  async function write(change: Change<Value>) {
+    // Apply what a replay will read. The caller may change its object later, and JSON turns a Date into a string.
+    const stored = JSON.parse(JSON.stringify(change))
+    const index = await wal.append(change)
+    apply(stored, index)
+
+    if (!isCheckpointQueued && changedBytes >= Math.max(snapshotBytes / 2, MiB)) {
+      isCheckpointQueued = true
+      queue = queue.then(checkpoint).catch(error => console.error('checkpoint failed:', error))
+    }
+  }
+
   async function checkpoint() {
+    isCheckpointQueued = false
     changedBytes = 0
-    snapshotBytes = (await snapshots.save(wal, applied, state)).bytes
-    await wal.truncateBefore((await snapshots.prune(wal)).retainFrom)
+    const snapshot = await snapshots.save(wal, appliedIndex, state)
+    snapshotBytes = snapshot.bytes
+
+    const { retainFrom } = await snapshots.prune(wal)
+    await wal.truncateBefore(retainFrom)
   }
-  async function write(change: Change) {
-    apply(change, await wal.append(change))
-    if (changedBytes < Math.max(snapshotBytes / 2, 1 << 20)) return
-    changedBytes = -Infinity // Queues no other checkpoint until this one starts.
-    queue = queue.then(checkpoint).catch(error => console.error('checkpoint failed:', error))
-  }
+
   async function copyTo(target: string) {
     // An unfinished copy could open as an empty store, so it gets its name last.
     const draft = `${target}.tmp`
     await rm(draft, { recursive: true, force: true })
-    await snapshotStore(`${draft}/snapshots`).save(wal, applied, state)
+    await snapshotStore(`${draft}/snapshots`).save(wal, appliedIndex, state)
     await wal.backup(`${draft}/log`)
     await rename(draft, target)
+
+    // Make the new name durable. Windows cannot fsync a directory that is open for reading.
+    if (process.platform === 'win32') return
     const parent = await open(dirname(target))
-    await parent.sync().finally(() => parent.close())
+    try {
+      await parent.sync()
+    } finally {
+      await parent.close()
+    }
   }
-  async function recover() {
-    for await (const { data, index } of wal.replay(applied + 1)) apply(data, index)
+
+  try {
+    const snapshot = await snapshots.load(wal)
+    if (snapshot) {
+      state = snapshot.state
+      appliedIndex = snapshot.index
+      snapshotBytes = snapshot.bytes
+    }
+    for await (const { data, index } of wal.replay(appliedIndex + 1)) apply(data, index)
+
     // The empty state is the fallback if the first checkpoint's snapshot is damaged.
-    if (!snapshot && applied === 0) await snapshots.save(wal, 0, state)
+    if (!snapshot && appliedIndex === 0) await snapshots.save(wal, 0, state)
+  } catch (error) {
+    await wal.close()
+    throw error
   }
-  await recover().catch(fail)
 
   return {
-    get: (key: string) => state.get(key),
-    set: (key: string, value: string) => write({ key, value }),
+    /** Returns a copy, because a change to the value in memory would never reach the log. */
+    get: (key: string) => structuredClone(state.get(key)),
+    set: (key: string, value: Value) => write({ key, value }),
     delete: (key: string) => write({ key }),
     /** Runs between checkpoints, so that the copy of the log continues where its snapshot ends. */
     backup(target: string) {

@@ -82,6 +82,24 @@ it('keeps every acknowledged write of concurrent callers across 12 kills', async
   }
 })
 
+it('has the same state before and after a restart if callers keep their objects or JSON changes them', async () => {
+  const store = await openStore<{ items: unknown[]; note?: undefined }>(directory)
+  const cart = { items: ['tea', new Date(0), -0], note: undefined }
+  const written = store.set('cart', cart)
+  cart.items.push('added during the write')
+  await written
+  cart.items.push('added after the write')
+  store.get('cart')!.items.push('added to a read value')
+  await expect(store.set('cart', { items: [Number.NaN] })).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY' })
+
+  const expected = { items: ['tea', '1970-01-01T00:00:00.000Z', 0] }
+  expect(store.get('cart')).toStrictEqual(expected)
+  await store.close()
+  const reopened = await openStore(directory)
+  expect(reopened.get('cart')).toStrictEqual(expected)
+  await reopened.close()
+})
+
 it.each([40, 200])('recovers %i writes if the newest snapshot is damaged, and again later', async count => {
   for (const round of [1, 2]) {
     const store = await openStore(directory)
