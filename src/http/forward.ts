@@ -1,0 +1,202 @@
+import { runRules } from '../consumers/consumer.js'
+import { reasonOf } from '../core/errors.js'
+import { checkArgument, checkOptions, invalidOption, objectWith, oneOf, rules } from '../core/validate.js'
+import {
+  type ConsumerChunk,
+  type Entry,
+  type HandlerContext,
+  json,
+  type RunOptions,
+  type WalConsumer,
+  WalError,
+} from '../index.js'
+import { abortable } from '../util/abort.js'
+import { redactError } from './redact.js'
+import { parseHeaders, parseUrl, post, toBytes } from './request.js'
+import { discardBody, HttpError, toHttpError, toWebResponse } from './response.js'
+
+/** Request headers, as a plain object or a `Headers`. Names are case-insensitive. */
+export type HttpHeaders = Readonly<Record<string, string>> | Headers
+
+/**
+ * Options of `forwardToHttp()`. The functions `body`, `url` and `headers` are called in that order for every attempt. If
+ * one of them throws, the attempt is retried like a network error.
+ */
+export interface ForwardOptions<T> extends RunOptions<T> {
+  /** An `http:` or `https:` URL. A user name and password in it are sent as Basic authentication (RFC 7617). */
+  url: string | URL | ((entries: ConsumerChunk<T>, context: HandlerContext) => string | URL | Promise<string | URL>)
+  /**
+   * Request headers. A function also receives `context.body`, the request body before compression, so that it can sign
+   * it. `content-type` defaults to `application/x-ndjson`.
+   */
+  headers?:
+    | HttpHeaders
+    | ((
+        entries: ConsumerChunk<T>,
+        context: HandlerContext & { readonly body: Buffer },
+      ) => HttpHeaders | Promise<HttpHeaders>)
+    | undefined
+  /**
+   * Builds the request body. Required for a `bytes()` log.
+   * @defaultValue One line per entry: the JSON of its data, or the data itself in a `text()` log. An entry that does not
+   * fit on one line, or that JSON would change, is rejected with `WAL_INVALID_ENTRY` without being sent.
+   */
+  body?:
+    | ((entries: ConsumerChunk<T>, context: HandlerContext) => string | Uint8Array | Promise<string | Uint8Array>)
+    | undefined
+  /** With `'gzip'`, the body is compressed and sent with `content-encoding: gzip`. Default: `'none'`. */
+  compression?: 'none' | 'gzip' | undefined
+  /**
+   * Inspects a 2xx response, whose body ends after at most 4 MiB. The chunk is delivered only if this does not throw;
+   * its result is ignored. An error whose `status` is 400, 413 or 422 rejects the content, and any other is retried.
+   * @example
+   * ```ts
+   * async function check(response: Response) {
+   *   const { invalid } = await response.json()
+   *   if (invalid > 0) throw Object.assign(new Error(`${invalid} invalid lines`), { status: 400 })
+   * }
+   * ```
+   */
+  check?: ((response: Response) => unknown) | undefined
+  /**
+   * Milliseconds for one attempt, including the functions above. A chunk that times out is halved.
+   * @defaultValue 30000
+   */
+  handlerTimeoutMs?: number | undefined
+}
+
+const DEFAULT_TIMEOUT_MS = 30_000
+/** Bad Request, Content Too Large and Unprocessable Content (RFC 9110). Repeating the same content cannot succeed. */
+const REJECTING_STATUSES: readonly unknown[] = [400, 413, 422]
+const NEWLINE = /* @__PURE__ */ Buffer.from('\n')
+
+/** The errors that reject content. A `status` does not suffice: `headers` could throw a token server's 400. */
+const rejections = /* @__PURE__ */ new WeakSet<object>()
+
+/**
+ * Runs the consumer and POSTs each chunk. Only a 2xx response is a delivery, and redirects are not followed.
+ *
+ * - 400, 413 and 422 reject the content. The chunk is split until a single entry is rejected, or a single batch with
+ *   `wholeBatches`. That goes to `deadLetter`; without `deadLetter`, the run stops.
+ * - Every other failure is retried without limit. A `Retry-After` header delays the retry by up to an hour.
+ *
+ * `onError` replaces these two rules. Delivery is at least once.
+ * @returns The promise of `consumer.run()`.
+ * @throws `WAL_INVALID_OPTION`, the errors of `run()`, and the {@link HttpError} or other error that stopped the run.
+ * @example
+ * ```ts
+ * await forwardToHttp(wal.consumer('uplink'), { url: 'https://example.com/readings', deadLetter })
+ * ```
+ */
+export async function forwardToHttp<T>(consumer: WalConsumer<T>, options: ForwardOptions<T>): Promise<void> {
+  checkArgument('forwardToHttp()', 'consumer', consumer, objectWith('run'))
+  checkOptions('forwardToHttp()', options, forwardRules())
+  checkEndpoint(options)
+
+  const { url, headers = {}, body = ndjsonFor(consumer), compression, check, ...runOptions } = options
+  const { ref = true, handlerTimeoutMs = DEFAULT_TIMEOUT_MS, onError = defaultPolicy(options) } = runOptions
+
+  async function send(entries: ConsumerChunk<T>, context: HandlerContext): Promise<void> {
+    // After seek(), a consumer with a filter also delivers empty chunks.
+    if (entries.length === 0) return
+
+    const content = toBytes(await body(entries, context))
+    const target = parseUrl(typeof url === 'function' ? await url(entries, context) : url)
+    const fields = typeof headers === 'function' ? await headers(entries, { ...context, body: content }) : headers
+    const request = { url: target, headers: parseHeaders(fields, target), body: content }
+    const response = await post(request, { compression, ref, signal: context.signal })
+
+    const status = response.statusCode!
+    if (status < 200 || status > 299) throw classify(await toHttpError(response, request, ref))
+    try {
+      await check?.(toWebResponse(response))
+    } catch (error) {
+      throw classify(redactError(error, request))
+    } finally {
+      discardBody(response)
+    }
+  }
+
+  // run() waits for its handler even after a timeout, and the application's functions may ignore the signal.
+  const sendUntilAborted: typeof send = (entries, context) => abortable(send(entries, context), context.signal)
+  return consumer.run(sendUntilAborted, { ...runOptions, handlerTimeoutMs, onError })
+}
+
+export function forwardRules() {
+  // checkEndpoint() validates these two, because the message of a failed rule would show the value.
+  const unchecked = { must: 'be a URL or a function', isType: () => true }
+  return {
+    url: { ...unchecked, required: true as const },
+    headers: unchecked,
+    body: rules.function,
+    compression: oneOf('none', 'gzip'),
+    check: rules.function,
+    ...runRules,
+  }
+}
+
+/** Fails at the start for a fixed URL or header that every attempt would fail on. */
+export function checkEndpoint({ url, headers = {} }: Pick<ForwardOptions<never>, 'url' | 'headers'>): void {
+  if (typeof url !== 'function') parseUrl(url)
+  if (typeof headers !== 'function') parseHeaders(headers)
+}
+
+function classify(error: unknown): unknown {
+  if (REJECTING_STATUSES.includes(Object(error).status)) rejections.add(error as object)
+  return error
+}
+
+function defaultPolicy<T>({ deadLetter }: RunOptions<T>): RunOptions<T>['onError'] {
+  return (error, entries, { canSplit }) => {
+    const isUndecodable = entries.some(entry => entry.bytes !== undefined)
+    if (rejections.has(error as object) || isUndecodable) {
+      if (deadLetter !== undefined) return 'dead-letter'
+      // For a chunk that can be split, 'skip' only splits it.
+      return canSplit ? 'skip' : 'stop'
+    }
+
+    // Unlike 'retry', a delay keeps the chunk whole, which gets the most entries through a rate limit.
+    const isThrottled = error instanceof HttpError && (error.status === 429 || error.retryAfterMs !== undefined)
+    return isThrottled ? { retryAfterMs: error.retryAfterMs ?? 0 } : 'retry'
+  }
+}
+
+// ---- the default body
+
+function ndjsonFor<T>({ encodingName }: WalConsumer<T>): (entries: ConsumerChunk<T>) => string | Uint8Array {
+  if (encodingName === 'bytes') {
+    throw invalidOption(
+      "forwardToHttp() cannot send the entries of a bytes() log as NDJSON. Pass the option 'body', or store lines with text()",
+    )
+  }
+  if (encodingName === 'text') return entries => entries.map(textLine).join('')
+
+  // json() refuses the values that JSON would change, such as a Map in a structured() log.
+  const { encode } = json()
+  return entries => {
+    const parts: Uint8Array[] = []
+    for (const entry of entries) {
+      try {
+        parts.push(encode(entry.data), NEWLINE)
+      } catch (error) {
+        throw unsendable(entry, reasonOf(error))
+      }
+    }
+    return Buffer.concat(parts)
+  }
+}
+
+function textLine(entry: Entry<unknown>): string {
+  const text = entry.data as string
+  const newline = text.indexOf('\n')
+  if (newline < 0) return `${text}\n`
+  if (newline === text.length - 1) return text
+  throw unsendable(entry, 'It contains a newline, so the sink would read it as several records')
+}
+
+function unsendable({ index }: Entry<unknown>, reason: string): WalError {
+  const message = `Entry ${index} cannot be sent as a line of NDJSON. ${reason}. The option 'body' can send it in another form`
+  const error = new WalError('WAL_INVALID_ENTRY', message, { index })
+  rejections.add(error)
+  return error
+}

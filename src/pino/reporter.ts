@@ -1,0 +1,50 @@
+import { reasonOf } from '../core/errors.js'
+import { builtin } from '../util/builtins.js'
+import { systemClock } from '../util/clock.js'
+
+const INTERVAL_MS = 60_000
+
+interface Problem {
+  /** The lines that it has affected since the last report. */
+  lines: number
+  /** The latest cause. */
+  reason: unknown
+}
+
+/** Reports each kind of problem on stderr: the first occurrence at once, and later ones as one line per minute. */
+export class Reporter {
+  /** Has a key for each problem that was reported less than a minute ago, and a value if it has occurred again. */
+  readonly #held = new Map<string, Problem | undefined>()
+
+  report(message: string, { lines = 0, reason }: { lines?: number; reason?: unknown }): void {
+    if (this.#held.has(message)) {
+      this.#held.set(message, { lines: lines + (this.#held.get(message)?.lines ?? 0), reason })
+      return
+    }
+
+    print(message, { lines, reason })
+    this.#held.set(message, undefined)
+    systemClock.setTimer(() => {
+      const problem = this.#held.get(message)
+      this.#held.delete(message)
+      if (problem !== undefined) this.report(message, problem)
+    }, INTERVAL_MS)
+  }
+
+  /** Reports the lines that have not been counted in a report yet. */
+  flush(): void {
+    for (const [message, problem] of this.#held) if (problem?.lines) print(message, problem)
+    this.#held.clear()
+  }
+}
+
+function print(message: string, { lines, reason }: Problem): void {
+  const count = lines === 0 ? '' : ` (${lines} ${lines === 1 ? 'line' : 'lines'})`
+  const cause = reason === undefined ? '' : `: ${reasonOf(reason).slice(0, 1000)}`
+  try {
+    // A worker's process.stderr writes through the main thread, which never runs again during an exit.
+    builtin('fs').writeSync(2, `walrus-wal/pino: ${message}${count}${cause}\n`)
+  } catch {
+    // If stderr is closed or full, there is nowhere left to report to.
+  }
+}

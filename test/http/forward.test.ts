@@ -1,0 +1,339 @@
+import { once } from 'node:events'
+import type { ServerResponse } from 'node:http'
+import { inspect } from 'node:util'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { serve } from '../../examples/demo.js'
+import { type ForwardOptions, forwardToHttp, HttpError } from '../../src/http/index.js'
+import { bytes, type Encoding, json, structured, text, type Wal } from '../../src/index.js'
+import { openMemoryWal } from '../../src/testing/index.js'
+import { range } from '../contract/fixture.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
+import { rejection, walError } from '../helpers/waiting.js'
+import { startSink } from './sink.js'
+
+const retry = { minDelayMs: 1, maxDelayMs: 1 }
+const LINES = range(1, 8).map(String)
+
+async function logOf<In, Out>(encoding: Encoding<In, Out>, data: In[]): Promise<Wal<Out, In>> {
+  const wal = await openMemoryWal({ encoding, logger: fakeLogger().logger })
+  onTestFinished(() => wal.close())
+  await Promise.all(data.map(value => wal.append(value)))
+  return wal
+}
+
+/** Forwards all entries, and returns the errors that were retried. */
+async function forwardAll<T>(wal: Wal<T, never>, options: ForwardOptions<T>): Promise<unknown[]> {
+  const errors: unknown[] = []
+  const consumer = wal.consumer('uplink').on('retry', ({ error }) => errors.push(error))
+  const running = forwardToHttp(consumer, { retry, ...options })
+  await Promise.all([running, consumer.waitForCaughtUp().then(() => consumer.drain())])
+  return errors
+}
+
+const dataOf = async <T>(wal: Wal<T, never>) => (await wal.replay().toArray()).map(({ data }) => data)
+
+function sendForEver(response: ServerResponse): ServerResponse {
+  const fill = () => {
+    while (!response.destroyed && response.write(Buffer.alloc(1 << 16, 'x')));
+  }
+  fill()
+  return response.on('drain', fill)
+}
+
+describe('the request', () => {
+  it('has one line of JSON for each entry, also if the data is a string', async () => {
+    const sink = await startSink()
+    await forwardAll(await logOf(json(), [{ a: 'x\ny' }, 'text', null]), { url: sink.url })
+    expect(sink.requests).toMatchObject([
+      { body: '{"a":"x\\ny"}\n"text"\nnull\n', headers: { 'content-type': 'application/x-ndjson' } },
+    ])
+  })
+
+  it('has the lines of a text log as they are', async () => {
+    const sink = await startSink()
+    await forwardAll(await logOf(text(), ['a "b"', 'ended\n', 'é']), { url: new URL(sink.url), compression: 'gzip' })
+    expect(sink.requests).toMatchObject([{ body: 'a "b"\nended\né\n', headers: { 'content-encoding': 'gzip' } }])
+  })
+
+  it.each([
+    ['a text with a newline', text(), 'a\nb'],
+    ['a value that JSON would change', structured(), new Map([[1, 2]])],
+  ] as [string, Encoding<unknown>, unknown][])('never has %s', async (_, encoding, bad) => {
+    const [sink, deadLetter] = [await startSink(), await logOf(encoding, [])]
+    await forwardAll(await logOf(encoding, ['1', bad, '3']), { url: sink.url, deadLetter })
+    expect(sink.stored.map(line => line.replaceAll('"', ''))).toEqual(['1', '3'])
+    expect(await dataOf(deadLetter)).toEqual([bad])
+  })
+
+  it('is built by the functions for every attempt', async () => {
+    const sink = await startSink(() => (sink.requests.length === 1 ? 401 : 200))
+    const wal = await logOf(bytes(), ['a'])
+    let calls = 0
+    await forwardAll(wal, {
+      body: async ([entry]) => Buffer.concat([entry!.data, Buffer.from(String(++calls))]),
+      url: async ([entry], { entryId }) => `${sink.url}${calls}?${entryId(entry!)}`,
+      headers: async (_, { body }) => new Headers({ 'Content-Type': 'text/plain', signed: String(body) }),
+    })
+    const id = await wal.entryId(1)
+    expect(sink.requests).toMatchObject([
+      { url: `/1?${id}`, body: 'a1', headers: { signed: 'a1', 'content-type': 'text/plain' } },
+      { url: `/2?${id}`, body: 'a2', headers: { signed: 'a2' } },
+    ])
+  })
+
+  it('has the credentials of the URL, unless a header replaces them', async () => {
+    const sink = await startSink()
+    const url = sink.url.replace('//', '//ada:p%40ss%@')
+    await forwardAll(await logOf(text(), ['a']), { url })
+    await forwardAll(await logOf(text(), ['a']), { url, headers: { Authorization: 'Bearer from-a-file\n' } })
+    expect(sink.requests.map(({ headers }) => headers.authorization)).toEqual([
+      `Basic ${btoa('ada:p@ss%')}`,
+      'Bearer from-a-file',
+    ])
+  })
+
+  it('is not made for an empty chunk', async () => {
+    const sink = await startSink()
+    const consumer = (await logOf(text(), LINES)).consumer('uplink', { filter: () => false })
+    consumer.seek('start')
+    const running = forwardToHttp(consumer, { url: sink.url })
+    await Promise.all([running, consumer.waitForCaughtUp().then(() => consumer.drain())])
+    expect(sink.requests).toEqual([])
+  })
+
+  it.each([
+    ['no url', {}],
+    ['a relative url', { url: 'user:hunter2@example.com' }],
+    ['an unknown option', { url: 'http://127.0.0.1/', timeoutMs: 1 }],
+    ['a header with a line break', { url: 'http://127.0.0.1/', headers: { a: 'hunter2\nb' } }],
+    ['an undefined header', { url: 'http://127.0.0.1/', headers: { a: undefined } }],
+  ])('is refused at the start with %s', async (_, options) => {
+    const consumer = (await logOf(text(), [])).consumer('uplink')
+    const error = await walError(forwardToHttp(consumer, options as never), 'WAL_INVALID_OPTION')
+    expect(inspect(error)).not.toContain('hunter2')
+  })
+
+  it('needs a body function for a bytes() log', async () => {
+    const consumer = (await logOf(bytes(), ['a'])).consumer('uplink')
+    await walError(forwardToHttp(consumer, { url: 'http://127.0.0.1/' }), 'WAL_INVALID_OPTION')
+  })
+})
+
+describe('rejected content', () => {
+  it.each([400, 413, 422])('goes to deadLetter alone after %i', async status => {
+    const sink = await startSink(({ lines }) => (lines.includes('6') ? status : 200))
+    const deadLetter = await logOf(text(), [])
+    await forwardAll(await logOf(text(), LINES), { url: sink.url, deadLetter })
+    expect(sink.stored).toEqual(LINES.filter(line => line !== '6'))
+    expect(await deadLetter.replay().toArray()).toMatchObject([
+      { data: '6', headers: { 'walrus-error': expect.stringContaining(`HTTP ${status}`) } },
+    ])
+  })
+
+  it('passes a body limit without deadLetter', async () => {
+    const sink = await startSink(({ lines }) => (lines.length > 1 ? 413 : 200))
+    await forwardAll(await logOf(text(), LINES), { url: sink.url })
+    expect(sink.stored).toEqual(LINES)
+  })
+
+  it.each([
+    ['entry', false, 5],
+    ['batch', true, 4],
+  ])('stops the run at the single %s without deadLetter', async (_, wholeBatches, checkpointIndex) => {
+    const sink = await startSink(({ lines }) => (lines.includes('6') ? 400 : 200))
+    const wal = await logOf(text(), LINES.slice(0, 4))
+    await wal.appendBatch(LINES.slice(4))
+    const error = await rejection(forwardAll(wal, { url: sink.url, wholeBatches }))
+    expect(error).toBeInstanceOf(HttpError)
+    expect(error).toMatchObject({ status: 400 })
+    expect(sink.stored).toEqual(LINES.slice(0, checkpointIndex))
+    expect(wal.consumers()).toMatchObject([{ checkpointIndex }])
+  })
+
+  it('does not empty the log if the sink rejects everything', async () => {
+    const [sink, deadLetter] = [await startSink(() => 400), await logOf(text(), [])]
+    const consumer = (await logOf(text(), range(1, 32).map(String))).consumer('uplink')
+    const running = forwardToHttp(consumer, { url: sink.url, deadLetter, retry: { minDelayMs: 600_000 } })
+    await once(consumer, 'retry')
+    await Promise.all([consumer.drain(), running])
+    expect(deadLetter.lastIndex).toBe(10)
+  })
+
+  it('can be reported by check, whose other errors are retried', async () => {
+    const sink = await startSink(({ lines }, response) =>
+      response.setHeader('x-busy', String(sink.requests.length === 1)).end(JSON.stringify(lines)),
+    )
+    const [deadLetter, accepted] = [await logOf(text(), []), [] as string[]]
+    async function check(response: Response) {
+      if (response.headers.get('x-busy') === 'true') throw new Error('busy')
+      const lines = (await response.json()) as string[]
+      if (lines.includes('3')) throw Object.assign(new Error('bad item'), { status: 400 })
+      accepted.push(...lines)
+    }
+    expect(await forwardAll(await logOf(text(), LINES), { url: sink.url, check, deadLetter })).toEqual([
+      new Error('busy'),
+    ])
+    expect([accepted, await dataOf(deadLetter)]).toEqual([LINES.filter(line => line !== '3'), ['3']])
+  })
+
+  it("is not inferred from a token server's 400", async () => {
+    const [sink, deadLetter] = [await startSink(), await logOf(text(), [])]
+    const headers = vi.fn(async () => ({})).mockRejectedValueOnce(Object.assign(new Error(), { status: 400 }))
+    await forwardAll(await logOf(text(), ['a']), { url: sink.url, headers, deadLetter })
+    expect([sink.stored, deadLetter.lastIndex]).toEqual([['a'], 0])
+  })
+
+  it('is left to onError if there is one', async () => {
+    const sink = await startSink(() => (sink.requests.length === 1 ? 400 : 503))
+    const onError = (error: unknown) => ((error as HttpError).status === 400 ? 'retry' : 'stop')
+    await expect(forwardAll(await logOf(text(), LINES), { url: sink.url, onError })).rejects.toMatchObject({
+      status: 503,
+    })
+    expect(sink.requests.map(({ lines }) => lines)).toEqual([LINES, LINES])
+  })
+})
+
+describe('other failures', () => {
+  it('are retried without limit, and no redirect is followed', async () => {
+    const statuses = [301, 302, 303, 307, 308, 401, 403, 404, 408, 409, 429, 500, 502, 503, 504]
+    const sink = await startSink((_, response) => {
+      response.setHeader('location', '/sign-in')
+      return statuses[sink.requests.length - 1] ?? 200
+    })
+    const deadLetter = await logOf(text(), [])
+    const errors = await forwardAll(await logOf(text(), ['a']), { url: sink.url, deadLetter })
+    expect(errors).toMatchObject(statuses.map(status => ({ status })))
+    expect([sink.stored, deadLetter.lastIndex]).toEqual([['a'], 0])
+    expect(sink.requests.filter(({ url }) => url !== '/')).toEqual([])
+  })
+
+  it('never shrink the chunk after a 429', async () => {
+    const sink = await startSink(() => (sink.requests.length < 6 ? 429 : 200))
+    await forwardAll(await logOf(text(), LINES), { url: sink.url })
+    expect(sink.requests.map(({ lines }) => lines)).toEqual(Array(6).fill(LINES))
+  })
+
+  it.each([
+    ['120', 120_000],
+    ['0', 1],
+    ['99999999999999999999', 3_600_000],
+    ['Sun, 06 Nov 1994 08:51:37 GMT', 120_000],
+    ['Sunday, 06-Nov-94 08:51:37 GMT', 120_000],
+    ['Sun Nov  6 08:51:37 1994', 120_000],
+    ['Sun, 06 Nov 1994 08:00:00 GMT', 1],
+    ['Fri, 31 Dec 9999 23:59:59 GMT', 3_600_000],
+    ['-5', 1],
+    ['soon 2050', 1],
+  ])('wait after Retry-After: %s', async (value, delayMs) => {
+    const headers = { 'retry-after': value, date: 'Sun, 06 Nov 1994 08:49:37 GMT' }
+    const sink = await startSink((_, response) => response.writeHead(503, headers).end())
+    const consumer = (await logOf(text(), LINES)).consumer('uplink')
+    const running = forwardToHttp(consumer, { url: sink.url, retry })
+    expect(await once(consumer, 'retry')).toMatchObject([{ delayMs }])
+    await Promise.all([consumer.drain(), running])
+  })
+
+  it.each(['the sink', 'headers', 'check'])('include a timeout of %s', async hanging => {
+    let isFirst = true
+    const hangs = (name: string) => name === hanging && isFirst && !(isFirst = false)
+    const hang = (name: string) => () => new Promise<Record<string, string>>(resolve => hangs(name) || resolve({}))
+    const sink = await startSink(() => (hangs('the sink') ? undefined : 200))
+    const options = { url: sink.url, headers: hang('headers'), check: hang('check'), handlerTimeoutMs: 100 }
+    expect((await forwardAll(await logOf(text(), ['a']), options))[0]).toMatchObject({ code: 'WAL_TIMEOUT' })
+  })
+
+  it('include a 2xx that comes before the sink has read the request', async () => {
+    const server = await serve((request, response) => {
+      response.writeHead(200).write('ok', () => request.socket.destroy())
+    })
+    onTestFinished(() => void server[Symbol.dispose]())
+    const options = { url: server.url, body: () => Buffer.alloc(32 << 20), onError: 'stop' as const }
+    await expect(forwardAll(await logOf(text(), ['a']), options)).rejects.toThrow(`POST to ${server.url.slice(0, -1)}`)
+  })
+
+  it('include a body that breaks off while check reads it', async () => {
+    const sink = await startSink((_, response) => void response.write('{"errors":', () => response.destroy()))
+    const options = { url: sink.url, check: (response: Response) => response.text(), onError: 'stop' as const }
+    await expect(forwardAll(await logOf(text(), ['a']), options)).rejects.toMatchObject({ code: 'ECONNRESET' })
+  })
+})
+
+describe('the response body', () => {
+  it.each([
+    ['endless', sendForEver],
+    ['stalled', (response: ServerResponse) => void response.write('x')],
+  ])('does not stop progress or keep its connection if it is %s', async (_, send) => {
+    const closed: Promise<unknown>[] = []
+    const sink = await startSink(({ lines }, response) => {
+      closed.push(once(response, 'close'))
+      return send(response.writeHead(lines.includes('b') ? 400 : 200))
+    })
+    const deadLetter = await logOf(text(), [])
+    await forwardAll(await logOf(text(), ['a', 'b']), { url: sink.url, deadLetter, chunkMaxEntries: 1, check() {} })
+    expect(await dataOf(deadLetter)).toEqual(['b'])
+    await Promise.all(closed)
+  })
+
+  it('ends after 4 MiB for check', async () => {
+    const sink = await startSink((_, response) => sendForEver(response))
+    const lengths: number[] = []
+    const check = async (response: Response) => lengths.push((await response.arrayBuffer()).byteLength)
+    await forwardAll(await logOf(text(), ['a']), { url: sink.url, check })
+    expect(lengths).toEqual([4 << 20])
+  })
+
+  it.each([undefined, () => {}])('is drained, so that connections are reused (check: %s)', async check => {
+    const sockets = new Set<unknown>()
+    const sink = await startSink((_, response) => {
+      sockets.add(response.socket)
+      return response.end('ok')
+    })
+    await forwardAll(await logOf(text(), LINES), { url: sink.url, chunkMaxEntries: 1, check })
+    expect(sockets.size).toBeLessThanOrEqual(2)
+  })
+})
+
+describe('errors', () => {
+  const SECRETS = ['p@ssw', 'p%40ssw', 'q-4711/secret', 'T0K3Nabcdef', 'sk_live_0123456789abcdef', 'c00kie', 'ada-api']
+  const secretOptions = (url: string) => ({
+    url: `${url.replace('//', '//ada-api:p%40ssw@')}hooks/T0K3Nabcdef?key=q-4711%2Fsecret&pretty=1`,
+    headers: { 'x-api-key': 'sk_live_0123456789abcdef', cookie: 'session=c00kie; theme=dark' },
+  })
+  const leaksOf = (error: unknown) => {
+    const shown = inspect(error, { depth: 9, showHidden: true })
+    return [...SECRETS, btoa('ada-api:p@ssw'), 'sk_live_0'].filter(secret => shown.includes(secret))
+  }
+
+  it.each([401, 200])('hide the credentials that a %i repeats', async status => {
+    const sink = await startSink(({ url, headers }, response) => {
+      const echo = [url, decodeURIComponent(url), atob(headers.authorization!.slice(6)), JSON.stringify(headers)]
+      return response.writeHead(status).end(`line 1 refused: sk_live_0123... ${echo.join(' ')}`)
+    })
+    async function check(response: Response) {
+      const body = await response.text()
+      throw Object.assign(new Error(body, { cause: new Error(body) }), { body })
+    }
+    const options = { ...secretOptions(sink.url), check, onError: 'stop' as const }
+    const error = await rejection(forwardAll(await logOf(text(), ['a']), options))
+    expect(error).toMatchObject({ body: expect.stringContaining('line 1 refused: [redacted]') })
+    expect(leaksOf(error)).toEqual([])
+    expect(leaksOf(sink.requests)).not.toEqual([])
+  })
+
+  it('name the cause of a network failure without credentials', async () => {
+    const sink = await startSink(({ headers }, response) => void response.socket!.end(JSON.stringify(headers)))
+    const options = { ...secretOptions(sink.url), onError: 'stop' as const }
+    const error = await rejection(forwardAll(await logOf(text(), ['a']), options))
+    expect(error).toMatchObject({ code: 'HPE_INVALID_CONSTANT', cause: { code: 'HPE_INVALID_CONSTANT' } })
+    expect(error).not.toHaveProperty('cause.rawPacket')
+    expect(leaksOf(error)).toEqual([])
+  })
+
+  it('have the start of a long body on one line', async () => {
+    const sink = await startSink((_, response) => response.writeHead(500).end(`a\n\u001b${'b'.repeat(9000)}`))
+    await expect(forwardAll(await logOf(text(), ['a']), { url: sink.url, onError: 'stop' })).rejects.toMatchObject({
+      message: `HTTP 500 from ${sink.url.slice(0, -1)}: a ${'b'.repeat(397)}`,
+      body: `a\n\u001b${'b'.repeat(397)}`,
+    })
+  })
+})
