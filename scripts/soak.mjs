@@ -1,5 +1,5 @@
 // Usage: npm run soak -- [--minutes 60] [--seed N] [step ...]
-// Runs the long tests within a time budget. Requires root and scripts/install-test-tools.sh.
+// Runs the long tests within a time budget. Requires root and `scripts/install-test-tools.sh --soak`.
 //
 // Each step is a sequence of short jobs. The next job always comes from the step that has used the least time, so every
 // budget is spread over all steps.

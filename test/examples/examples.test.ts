@@ -13,6 +13,7 @@ const needServer = [
   '08-postgres-capture.ts',
   '09-jetstream-failover.ts',
   '11-kafka-ingestion.ts',
+  '13-mqtt-outbox.ts',
 ]
 
 let compiled: string

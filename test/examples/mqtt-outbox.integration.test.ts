@@ -1,0 +1,99 @@
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import mqtt from 'mqtt'
+import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
+import { followWal, openWal } from 'walrus-wal'
+import { openMqttOutbox } from '../../examples/mqtt-outbox.js'
+import { range } from '../contract/fixture.js'
+import { requireTools } from '../helpers/machine.js'
+import { freePort } from '../jetstream/server.js'
+import { programDirectory, startProgram } from '../pino/app.js'
+import { compileExamples } from './compile.js'
+
+requireTools('mosquitto')
+
+const until = (condition: () => unknown) => vi.waitUntil(condition, { timeout: 60_000, interval: 5 })
+
+let example: string
+beforeAll(async () => {
+  example = join(await compileExamples('mqtt-outbox'), '13-mqtt-outbox.js')
+})
+
+/** The broker saves the subscriber's session when it stops, and queues without limit, as the examples' README advises. */
+async function startBroker(directory: string, port: number) {
+  const settings = [`listener ${port} 127.0.0.1`, 'allow_anonymous true', 'user root', 'log_dest none']
+  const storage = ['persistence true', `persistence_location ${directory}/`, 'max_queued_messages 0']
+  const configuration = join(directory, 'mosquitto.conf')
+  writeFileSync(
+    configuration,
+    `${[...settings, ...storage, 'max_packet_size 10000', 'set_tcp_nodelay true'].join('\n')}\n`,
+  )
+  const broker = spawn('mosquitto', ['-c', configuration], { stdio: 'inherit' })
+  onTestFinished(() => void broker.kill('SIGKILL'))
+  await once(broker, 'spawn')
+  return {
+    async stop() {
+      broker.kill('SIGTERM')
+      await once(broker, 'close')
+    },
+  }
+}
+
+function connect(url: string, options?: mqtt.IClientOptions): mqtt.MqttClient {
+  const client = mqtt.connect(url, { protocolVersion: 5, reconnectPeriod: 50, ...options }).on('error', () => {})
+  onTestFinished(() => client.endAsync(true))
+  return client
+}
+
+it('delivers every stored message to Mosquitto through outages and kills', async () => {
+  const [cwd, port] = [programDirectory(), await freePort()]
+  const url = `mqtt://127.0.0.1:${port}`
+  let broker = await startBroker(cwd, port)
+  const received = new Set<number>()
+  const subscriber = connect(url, { clientId: 'reader', clean: false, properties: { sessionExpiryInterval: 600 } })
+  subscriber.on('message', (_, payload) => received.add(Number(payload)))
+  await until(() => subscriber.connected)
+  await subscriber.subscribeAsync('readings', { qos: 1 })
+  const start = () => startProgram(cwd, example, url, 'readings', 'data')
+
+  // The broker stops under a running publisher, which is then killed with a backlog.
+  const first = start()
+  first.child.stdin.write(`${range(1, 100).join('\n')}\n`)
+  await until(() => received.size === 100)
+  await broker.stop()
+  first.child.stdin.write(`${range(101, 1500).join('\n')}\n${'x'.repeat(20_000)}\n`)
+  await until(() => first.stdout.includes('stored 1501\n'))
+  expect(await first.kill()).toBe('SIGKILL')
+
+  // Killed while it sends the backlog.
+  broker = await startBroker(cwd, port)
+  const second = start()
+  subscriber.on('message', () => received.size === 400 && second.kill())
+  expect(await second.ended).toBe('SIGKILL')
+
+  // The last one starts during an outage.
+  await broker.stop()
+  const third = start()
+  third.child.stdin.end('1501\n')
+  await until(() => third.stdout.includes('stored'))
+  await startBroker(cwd, port)
+  expect(await third.ended, third.stderr).toBe(0)
+
+  await until(() => received.has(1501))
+  expect([...received]).toEqual(range(1, 1501))
+  await using rejected = await followWal(join(cwd, 'data/rejected'))
+  expect(new Set((await rejected.replay().toArray()).map(({ data }) => data.length))).toEqual(new Set([20_000]))
+})
+
+it('refuses a topic that would block the outbox, and closes during an outage', async () => {
+  const directory = programDirectory()
+  const outbox = await openMqttOutbox(connect(`mqtt://127.0.0.1:${await freePort()}`), directory)
+  for (const topic of ['', 'a/+', 'a/#', 'a\0']) await expect(outbox.publish(topic, 'x')).rejects.toThrow('topic')
+  await outbox.publish('a/b', 'x')
+  await Promise.all([outbox.close(), outbox.running])
+
+  await using wal = await openWal(join(directory, 'outbox'))
+  expect(wal.consumer('mqtt').lagEntries).toBe(1)
+})
