@@ -3,12 +3,10 @@ import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { json as readJson } from 'node:stream/consumers'
 import { json, openWal } from 'walrus-wal'
+import { forwardToHttp } from 'walrus-wal/http'
 import { isChild, report, runUntilKilled, serve, tempDirectory } from './demo.js'
 
 type Order = { id: number; customer: string }
-
-/** A failure that retrying cannot fix. */
-class PermanentError extends Error {}
 
 const openOrders = (directory: string, name: string) => openWal(join(directory, name), { encoding: json<Order>() })
 
@@ -16,28 +14,15 @@ async function deliverOrders(directory: string, url: string): Promise<void> {
   await using deadLetter = await openOrders(directory, 'dead-letters')
   await using outbox = await openOrders(directory, 'outbox')
   const consumer = outbox.consumer('webhook')
-  const running = consumer.run(
-    async (entries, { entryId, signal }) => {
-      for (const entry of entries) {
-        // Unlike an index, an entry id is not reused after a restore or truncation.
-        const headers = { 'content-type': 'application/json', 'idempotency-key': entryId(entry) }
-        const body = JSON.stringify(entry.data)
-        // By default, fetch() follows a redirect to a sign-in page and reports its 200.
-        const response = await fetch(url, { method: 'POST', headers, body, redirect: 'error', signal })
-        await response.body?.cancel()
-        if (response.status === 422) throw new PermanentError('HTTP 422')
-        if (!response.ok) throw new Error(`HTTP ${response.status}`)
-        report(entry.index)
-      }
-    },
-    {
-      concurrency: 8, // Entries with the same key are still delivered one at a time.
-      handlerTimeoutMs: 10_000,
-      retry: { minDelayMs: 5, maxDelayMs: 100, jitter: true },
-      onError: error => (error instanceof PermanentError ? 'dead-letter' : 'retry'),
-      deadLetter,
-    },
-  )
+  const running = forwardToHttp(consumer, {
+    url,
+    // Unlike an index, an entry id is not reused after a restore or truncation.
+    headers: ([entry], { entryId }) => ({ 'content-type': 'application/json', 'idempotency-key': entryId(entry!) }),
+    check: () => report('delivered'),
+    concurrency: 8, // Each request has one entry. Entries with the same key are still delivered one at a time.
+    retry: { minDelayMs: 5, maxDelayMs: 100, jitter: true },
+    deadLetter, // Receives the orders that get 400, 413 or 422. Every other failure is retried.
+  })
   await Promise.race([consumer.waitForCaughtUp(), running]) // A service would wait for SIGTERM instead.
   await consumer.drain() // Finishes the requests in flight and stores the checkpoint.
   await running

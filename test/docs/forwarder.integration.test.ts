@@ -1,97 +1,222 @@
-// Runs the program of docs/guides/store-and-forward.md against Express with its default limits.
+// Runs the senders of the store-and-forward guide, the webhooks guide and the sinks reference, as they are printed.
 import { spawn } from 'node:child_process'
+import { createHmac } from 'node:crypto'
 import { once } from 'node:events'
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import express from 'express'
 import { transformSync } from 'rolldown/utils'
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { json, openWal } from 'walrus-wal'
-import { serve } from '../../examples/demo.js'
+import { openWal, text } from 'walrus-wal'
 import { range } from '../contract/fixture.js'
-import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { requireTools } from '../helpers/machine.js'
+import { fromRoot } from '../helpers/project.js'
+import { startSink } from '../http/sink.js'
+import { freePort } from '../jetstream/server.js'
+import { numbersOf, programDirectory, startProgram } from '../pino/app.js'
 
-/** About 6 MiB, which is more than the buffer holds. */
-const COUNT = 6000
-const INVALID = 2500
-const OVERSIZED = 4100
+const until = (condition: () => unknown) => vi.waitUntil(condition, { timeout: 60_000 })
 
-/** A source that continues after the last stored reading. */
-const driver = `
-  const url = process.argv[2]
-  const previous = await openWal('buffer', { encoding: json() })
-  const first = previous.lastIndex + 1
-  await previous.close()
-  await forward(async function* () {
-    for (let number = first; number <= ${COUNT}; number++)
-      yield { number, samples: Array(number === ${OVERSIZED} ? 30_000 : 250).fill(123) }
-  }())
-`
-
-async function startSink() {
-  const state = { mode: 'up', refused: 0, stored: new Set<number>(), onStored: () => {} }
-  const app = express().set('env', 'test')
-  app.get('/sign-in', (_, response) => void response.send('Please sign in'))
-  app.use((request, response, next) => {
-    if (state.mode === 'up') return next()
-    state.refused++
-    if (state.mode === 'signed-out') response.redirect('/sign-in')
-    else if (state.mode === 'unavailable') response.sendStatus(503)
-    else request.socket.destroy()
-  })
-  app.post('/', express.json(), (request, response) => {
-    const numbers = (request.body as { number: number }[]).map(({ number }) => number)
-    if (numbers.includes(INVALID)) return void response.sendStatus(400)
-    for (const number of numbers) state.stored.add(number)
-    state.onStored()
-    response.sendStatus(204)
-  })
-  const server = await serve(app)
-  onTestFinished(() => void server[Symbol.dispose]())
-  return Object.assign(state, { url: server.url })
+/** Returns the sample of a page that contains `marker`. */
+function sample(page: string, marker: string): string {
+  const blocks = readFileSync(fromRoot('docs', page), 'utf8').matchAll(/```ts[^\n]*\n(.*?)```/gs)
+  return Array.from(blocks, ([, code]) => code!).find(code => code.includes(marker))!
 }
 
-it('delivers everything through an outage, a sign-in redirect, rejected records and kills', async () => {
-  assertBuildIsFresh()
-  // Inside the repository, so that the imports resolve.
-  mkdirSync(fromRoot('build'), { recursive: true })
-  const cwd = mkdtempSync(fromRoot('build/forwarder-'))
-  onTestFinished(() => rmSync(cwd, { recursive: true }))
-  const program = /```ts\n(.*?)```/s.exec(readFileSync(fromRoot('docs/guides/store-and-forward.md'), 'utf8'))![1]!
-  writeFileSync(join(cwd, 'main.mjs'), transformSync('main.ts', program + driver).code)
-  const sink = await startSink()
-  const start = () => {
-    const child = spawn(process.execPath, ['main.mjs', sink.url], { cwd, stdio: ['ignore', 'ignore', 'inherit'] })
-    onTestFinished(() => void child.kill('SIGKILL'))
-    return { kill: () => void child.kill('SIGKILL'), ended: once(child, 'close') }
-  }
-  const refuse = (mode: string, requests: number) => {
-    Object.assign(sink, { mode, refused: 0 })
-    return vi.waitUntil(() => sink.refused >= requests, { timeout: 60_000 })
-  }
+function writeProgram(source: string): string {
+  const cwd = programDirectory()
+  writeFileSync(join(cwd, 'main.mjs'), transformSync('main.ts', source).code)
+  return cwd
+}
 
-  for (const mode of ['unavailable', 'disconnected', 'signed-out']) {
-    const { kill, ended } = start()
-    await refuse(mode, 11)
-    kill()
-    expect(await ended).toEqual([null, 'SIGKILL'])
-  }
+/** nginx with a rate limit and a body limit. While the file `signed-out` exists, it redirects to a page that answers 200. */
+async function startNginx(base: string, port: number, upstream: string) {
+  const paths = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi'].map(name => `${name}_temp_path ${base}/${name};`)
+  const configuration = `daemon off; master_process off; pid ${base}/pid; events {}
+    http {
+      log_format statuses $status; access_log ${base}/statuses statuses; ${paths.join(' ')}
+      limit_req_zone $server_port zone=ingest:1m rate=50r/s; limit_req_status 429;
+      server {
+        listen 127.0.0.1:${port};
+        location = /sign-in { return 200 "Please sign in"; }
+        location / {
+          if (-f ${base}/signed-out) { return 302 /sign-in; }
+          client_max_body_size 300k; limit_req zone=ingest burst=3 nodelay; proxy_pass ${upstream};
+        }
+      }
+    }`
+  writeFileSync(join(base, 'nginx.conf'), configuration)
+  const nginx = spawn('nginx', ['-e', `${base}/errors`, '-c', `${base}/nginx.conf`], { stdio: 'inherit' })
+  onTestFinished(() => void nginx.kill('SIGKILL'))
+  await once(nginx, 'spawn')
+  await expect.poll(() => fetch(`http://127.0.0.1:${port}/sign-in`), { timeout: 60_000 }).toHaveProperty('ok', true)
+  return nginx
+}
+
+it('delivers everything through nginx with limits, an outage, a sign-in redirect, rejected records and kills', async () => {
+  requireTools('nginx')
+  // About 6 MiB, which is more than the buffer holds.
+  const [COUNT, INVALID, OVERSIZED] = [6000, 2500, 4100]
+  const cwd = writeProgram(`${sample('guides/store-and-forward.md', 'async function forward')}
+    // The source continues after the last stored reading.
+    const previous = await openWal('buffer', { encoding: text() })
+    const first = previous.lastIndex + 1
+    await previous.close()
+    await forward(async function* () {
+      for (let n = first; n <= ${COUNT}; n++)
+        yield JSON.stringify({ n, samples: Array(n === ${OVERSIZED} ? 100_000 : 250).fill(123) }) + '\\n'
+      yield 'cut \\ud83c\\n'
+    }(), process.argv[2])`)
+  let onStored = () => {}
+  const sink = await startSink(({ lines }) => {
+    if (numbersOf(lines).includes(INVALID)) return 400
+    onStored()
+    return 204
+  })
+  const port = await freePort()
+  const start = () => startProgram(cwd, 'main.mjs', `http://127.0.0.1:${port}/`)
+  const statuses = () => readFileSync(join(cwd, 'statuses'), 'utf8').split('\n')
+
+  writeFileSync(join(cwd, 'signed-out'), '')
+  const nginx = await startNginx(cwd, port, sink.url)
+  const redirected = start()
+  await until(() => statuses().filter(status => status === '302').length >= 4)
+  expect(await redirected.kill()).toBe('SIGKILL')
+  expect(sink.requests).toEqual([])
+  rmSync(join(cwd, 'signed-out'))
+
   // Killed after the sink has stored a request, and before the forwarder learns of it.
-  sink.mode = 'up'
   for (const count of [500, 2000, 3500]) {
-    const { kill, ended } = start()
-    sink.onStored = () => void (sink.stored.size >= count && kill())
-    expect(await ended).toEqual([null, 'SIGKILL'])
+    const forwarder = start()
+    onStored = () => void (new Set(sink.stored).size >= count && forwarder.kill())
+    expect(await forwarder.ended, forwarder.stderr).toBe('SIGKILL')
   }
-  // The last process outlasts an outage.
-  sink.onStored = () => {}
-  const { ended } = start()
-  await refuse('signed-out', 11)
-  sink.mode = 'up'
-  expect(await ended).toEqual([0, null])
 
-  expect([...sink.stored]).toEqual(range(1, COUNT).filter(number => number !== INVALID && number !== OVERSIZED))
-  await using rejected = await openWal(join(cwd, 'rejected'), { encoding: json<{ number: number }>() })
-  const letters = await rejected.replay().toArray()
-  expect(new Set(letters.map(({ data }) => data.number))).toEqual(new Set([INVALID, OVERSIZED]))
+  // The last process loses nginx in the middle of a request.
+  const forwarder = start()
+  onStored = () => void nginx.kill('SIGKILL')
+  await once(nginx, 'close')
+  await startNginx(cwd, port, sink.url)
+  expect(await forwarder.ended, forwarder.stderr).toBe(0)
+
+  expect(numbersOf(sink.stored)).toEqual(range(1, COUNT).filter(n => n !== INVALID && n !== OVERSIZED))
+  expect(statuses()).toEqual(expect.arrayContaining(['400', '413', '429']))
+  expect(readFileSync(join(cwd, 'invalid-lines'), 'utf8')).toContain('cut \ufffd\n')
+  await using rejected = await openWal(join(cwd, 'rejected'), { encoding: text() })
+  expect(numbersOf((await rejected.replay().toArray()).map(({ data }) => data))).toEqual([INVALID, OVERSIZED])
+})
+
+it('ends a process with ref: false while a request waits for its answer', async () => {
+  const sink = await startSink(() => undefined)
+  const cwd = writeProgram(`
+    import { once } from 'node:events'
+    import { openWal, text } from 'walrus-wal'
+    import { forwardToHttp } from 'walrus-wal/http'
+    const wal = await openWal('buffer', { encoding: text() })
+    await wal.append('a')
+    forwardToHttp(wal.consumer('uplink'), { url: '${sink.url}', ref: false, handlerTimeoutMs: Infinity })
+    await once(process.stdin.resume(), 'end')`)
+  const program = startProgram(cwd, 'main.mjs')
+  await until(() => sink.requests.length > 0)
+  program.child.stdin.end()
+  expect(await program.ended).toBe(0)
+})
+
+it('sends signed webhooks in order past a dead endpoint, gives up by age, and redelivers with the same ids', async () => {
+  const sender = sample('guides/webhooks.md', 'forwardToHttp(sender')
+  expect(sender.trimEnd().split('\n').length).toBeLessThanOrEqual(25)
+
+  const dead = new Set(['/expired', '/down'])
+  const sink = await startSink(({ url }) => (dead.has(url) ? 503 : 204))
+  const cwd = writeProgram(`${sender}
+    ${sample('guides/webhooks.md', 'function redeliver').replace(/^await redeliver.*/m, '')}
+    function endpointOf(customer) { return { url: '${sink.url}' + customer, secret: customer } }
+    const timestamp = Date.now() - 25 * 3_600_000
+    if (outbox.lastIndex === 0) {
+      await outbox.appendEntries(Array.from({ length: 15 }, (_, n) => ({ data: { n }, key: 'expired', timestamp })))
+      await outbox.appendEntries(Array.from({ length: 1200 }, (_, n) => ({ data: { n }, key: n % 12 ? 'down' : 'up' })))
+      await deadLetter.waitForCommit(15)
+      console.log('expired')
+    } else {
+      await sender.waitForCaughtUp()
+      await redeliver('expired')
+      await sender.waitForCaughtUp()
+      await Promise.all([outbox.close(), deadLetter.close()])
+    }`)
+  const requestsTo = (url: string) => sink.requests.filter(request => request.url === url)
+  const numbersAt = (url: string) => numbersOf(requestsTo(url).map(({ body }) => body))
+  const idsAt = (url: string) => new Set(requestsTo(url).map(({ headers }) => headers['webhook-id']))
+
+  const first = startProgram(cwd, 'main.mjs')
+  await until(() => first.stdout.includes('expired') && numbersAt('/up').length === 100)
+  await first.kill()
+  expect(numbersAt('/down')).toEqual([1])
+  const expiredRequests = requestsTo('/expired').length
+
+  dead.clear()
+  const second = startProgram(cwd, 'main.mjs')
+  expect([await second.ended, second.stderr]).toEqual([0, ''])
+  expect(numbersAt('/down')).toEqual(range(0, 1199).filter(n => n % 12 !== 0))
+  expect(requestsTo('/expired').length).toBeGreaterThanOrEqual(expiredRequests + 15)
+  expect([idsAt('/up').size, idsAt('/down').size, idsAt('/expired').size]).toEqual([100, 1100, 15])
+  for (const { url, headers, body } of sink.requests) {
+    const signed = `${headers['webhook-id']}.${headers['webhook-timestamp']}.${body}`
+    expect(headers['webhook-signature']).toBe(
+      `v1,${createHmac('sha256', url.slice(1)).update(signed).digest('base64')}`,
+    )
+  }
+})
+
+it('stores each document once in a _bulk endpoint, and dead-letters only the bad one', async () => {
+  const documents = new Map<string, number>()
+  const outages = [
+    { status: 429, error: { type: 'cluster_block_exception' } },
+    { status: 400, error: { type: 'index_closed_exception' } },
+  ]
+  const sink = await startSink(({ lines }, response) => {
+    const items = range(0, lines.length / 2 - 1).map(i => {
+      const [id, { n }] = [JSON.parse(lines[2 * i]!).create._id, JSON.parse(lines[2 * i + 1]!)]
+      if (n === 7) return { status: 400, error: { type: 'mapper_parsing_exception', reason: 'not a number' } }
+      if (documents.has(id)) return { status: 409 }
+      if (n === 20 && outages.length > 0) return outages.shift()
+      documents.set(id, n)
+      return { status: 201 }
+    })
+    return response.end(JSON.stringify({ errors: true, items: items.map(create => ({ create })) }))
+  })
+  const cwd = writeProgram(`${sample('reference/sinks.md', 'checkBulk')}
+    import { json, openWal } from 'walrus-wal'
+    const [wal, deadLetter] = await Promise.all(['buffer', 'dead'].map(name => openWal(name, { encoding: json() })))
+    await wal.appendBatch(Array.from({ length: 20 }, (_, i) => ({ n: i + 1 })))
+    const consumer = wal.consumer('bulk')
+    forwardToBulk(consumer, '${sink.url}', deadLetter)
+    await consumer.waitForCaughtUp()
+    for await (const { data, headers } of deadLetter.replay()) console.log(data.n, headers['walrus-error'])
+    await Promise.all([wal.close(), deadLetter.close()])`)
+
+  const program = startProgram(cwd, 'main.mjs')
+  expect([await program.ended, program.stdout]).toEqual([0, '7 not a number\n'])
+  expect([...documents.values()]).toEqual(range(1, 20).filter(n => n !== 7))
+})
+
+it('resends what a sink received in the 15 s before its crash', async () => {
+  const sink = await startSink()
+  const cwd = writeProgram(`${sample('reference/sinks.md', 'function resend').replace('await using', 'const')}
+    import { setTimeout } from 'node:timers/promises'
+    import { forwardToHttp } from 'walrus-wal/http'
+    await uplink.checkpoint(0)
+    await setTimeout(0)
+    forwardToHttp(uplink, { url: '${sink.url}' })
+    let now = Date.now()
+    Date.now = () => now
+    for (const line of ['a', 'b', 'c', 'd']) {
+      now += 10_000
+      const index = wal.submit(line)
+      while (progress.at(-1).index < index) await setTimeout(5)
+    }
+    resend(now)
+    await uplink.waitForProcessed(await wal.append('e'))
+    await wal.close()`)
+  const program = startProgram(cwd, 'main.mjs')
+  expect(await program.ended, program.stderr).toBe(0)
+  expect(sink.stored.join('')).toBe('abcdcde')
 })

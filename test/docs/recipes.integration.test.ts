@@ -13,6 +13,11 @@ const sections = ['recipes.md', 'exactly-once-ingestion.md'].flatMap(name =>
   readFileSync(fromRoot('docs/guides', name), 'utf8').split(/^## /m),
 )
 
+// The Outbox recipe refers to the first sample of the webhooks guide.
+const [webhookSender] = /```ts\n.*?(?=```)/s.exec(readFileSync(fromRoot('docs/guides/webhooks.md'), 'utf8'))!
+const outboxAt = sections.findIndex(section => section.startsWith('Outbox'))
+sections[outboxAt] = `Outbox\n${webhookSender}// Usage`
+
 const drivers = {
   'In-memory view': `
     while (wal.lastIndex < count) {
@@ -41,9 +46,15 @@ const drivers = {
     await wal.close()
     db.close()`,
   Outbox: `
-    deliver(async id => record(id))
+    const http = await import('node:http')
+    const endpoint = http.createServer((request, response) => {
+      record(request.headers['webhook-id'])
+      request.resume().on('end', () => response.end())
+    })
+    await new Promise(resolve => endpoint.listen(0, '127.0.0.1', resolve).unref())
+    function endpointOf() { return { url: 'http://127.0.0.1:' + endpoint.address().port, secret: 'secret' } }
     while (outbox.lastIndex < count) await retry(() => outbox.append({ text: 'a' }, { key: 'k' + (outbox.lastIndex % 3) }))
-    await consumer.waitForCaughtUp()
+    await sender.waitForCaughtUp()
     console.log(new Set(recorded()).size)
     await Promise.all([outbox.close(), deadLetter.close()])`,
   Inbox: `
@@ -158,10 +169,10 @@ it('applies a chunk to the exactly-once view once if a successful COMMIT reports
 it('gives new outbox messages new ids after a restore', async () => {
   const { cwd, run } = setup('Outbox')
   await run(2)
-  cpSync(join(cwd, 'outbox'), join(cwd, 'backup'), { recursive: true })
+  cpSync(join(cwd, 'webhooks'), join(cwd, 'backup'), { recursive: true })
   await run(4)
-  rmSync(join(cwd, 'outbox'), { recursive: true })
-  cpSync(join(cwd, 'backup'), join(cwd, 'outbox'), { recursive: true })
+  rmSync(join(cwd, 'webhooks'), { recursive: true })
+  cpSync(join(cwd, 'backup'), join(cwd, 'webhooks'), { recursive: true })
   expect(await run(4)).toBe(6)
 })
 
