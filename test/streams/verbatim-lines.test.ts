@@ -4,7 +4,7 @@ import { verifyWal } from '../../src/admin/index.js'
 import { bytes, type Encoding, json, lines, openWal, text, type Wal } from '../../src/index.js'
 import { openMemoryWal } from '../../src/testing/index.js'
 import { IS_WINDOWS } from '../helpers/platform.js'
-import { openInRole } from '../shared/roles.js'
+import { openInRole, ROLES } from '../shared/roles.js'
 
 /** The regular expression accepts the first three. The others go through JSON.parse(). */
 const LINES = [
@@ -65,6 +65,15 @@ describe("input: 'lines'", () => {
     sink.write(buffer, () => buffer.fill(0))
     await pipeline([], sink)
     expect(await stored(wal)).toEqual(LINES)
+  })
+
+  test.each(IS_WINDOWS ? ROLES.slice(0, 1) : ROLES)('keeps waiting lines intact while more arrive, with %s', async role => {
+    const { wal } = await openInRole(role, { encoding: text(), highWaterMark: 50_000 })
+    const input = [10, 20, 3000, 10, 200_000, 100_000, 300_000, 10].map((length, i) => String(i).repeat(length))
+    const sink = wal.writable({ input: 'lines', highWaterMark: 1 << 20 })
+    for (const line of [...input, ...input]) sink.write(`${line}\n`)
+    await pipeline([], sink)
+    expect(await stored(wal)).toEqual([...input, ...input])
   })
 
   test('keeps a log in the NDJSON format valid', async () => {

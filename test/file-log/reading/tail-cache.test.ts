@@ -1,6 +1,8 @@
-import { expect, test } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
 import { allocateMemory, EntryPositions } from '../../../src/codec/bytes/memory.js'
 import { type EntryBlock, TailCache } from '../../../src/file-log/reading/tail-cache.js'
+import { resize } from '../../../src/core/tuning.js'
+import { openMemoryWal } from '../../../src/testing/index.js'
 import { countRetained } from '../../helpers/garbage.js'
 
 const BLOCK_BYTES = 1000
@@ -63,4 +65,25 @@ test('dropBelow() evicts the blocks before an index', () => {
   expect(cache.find(5)).toBeUndefined()
   cache.add(block(6))
   expect(cache.find(6)?.firstIndex).toBe(6)
+})
+
+test('copies no commits while every tail lags far behind, and resumes when one has caught up', async () => {
+  onTestFinished(resize({ tailCacheBytes: 10 * BLOCK_BYTES }))
+  await using wal = await openMemoryWal()
+  const add = vi.spyOn(TailCache.prototype, 'add')
+  onTestFinished(() => add.mockRestore())
+  const append = () => wal.append(Buffer.alloc(BLOCK_BYTES))
+
+  await append()
+  await using tail = wal.tail()
+  await tail.next()
+  for (let n = 0; n < 99; n++) await append()
+  expect(add.mock.calls.length).toBeGreaterThanOrEqual(10)
+  expect(add.mock.calls.length).toBeLessThan(30)
+
+  for (let index = 2; index <= 100; index++) expect((await tail.next()).value?.index).toBe(index)
+  add.mockClear()
+  await append()
+  expect(add).toHaveBeenCalledOnce()
+  expect((await tail.next()).value?.index).toBe(101)
 })
