@@ -67,14 +67,17 @@ describe("input: 'lines'", () => {
     expect(await stored(wal)).toEqual(LINES)
   })
 
-  test.each(IS_WINDOWS ? ROLES.slice(0, 1) : ROLES)('keeps waiting lines intact while more arrive, with %s', async role => {
-    const { wal } = await openInRole(role, { encoding: text(), highWaterMark: 50_000 })
-    const input = [10, 20, 3000, 10, 200_000, 100_000, 300_000, 10].map((length, i) => String(i).repeat(length))
-    const sink = wal.writable({ input: 'lines', highWaterMark: 1 << 20 })
-    for (const line of [...input, ...input]) sink.write(`${line}\n`)
-    await pipeline([], sink)
-    expect(await stored(wal)).toEqual([...input, ...input])
-  })
+  test.each(IS_WINDOWS ? ROLES.slice(0, 1) : ROLES)(
+    'keeps waiting lines intact while more arrive, with %s',
+    async role => {
+      const { wal } = await openInRole(role, { encoding: text(), highWaterMark: 50_000 })
+      const input = [10, 20, 3000, 10, 200_000, 100_000, 300_000, 10].map((length, i) => String(i).repeat(length))
+      const sink = wal.writable({ input: 'lines', highWaterMark: 1 << 20 })
+      for (const line of [...input, ...input]) sink.write(`${line}\n`)
+      await pipeline([], sink)
+      expect(await stored(wal)).toEqual([...input, ...input])
+    },
+  )
 
   test('keeps a log in the NDJSON format valid', async () => {
     const { wal, owned } = await openInRole('openWal()', { encoding: showingBytes(json()), format: 'ndjson' })
