@@ -3,6 +3,7 @@ import { jetstream } from './jetstream.mjs'
 import { keys } from './keys.mjs'
 import { large } from './large.mjs'
 import { lifecycle } from './lifecycle.mjs'
+import { lines } from './lines.mjs'
 import { operations } from './operations.mjs'
 import { jobs, peers } from './peers.mjs'
 import { reasons } from './reasons.mjs'
@@ -33,6 +34,7 @@ export const workloads = Object.entries({
   jobs,
   reasons,
   peers,
+  lines,
   operations,
   keys,
   commands,

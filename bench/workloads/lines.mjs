@@ -1,0 +1,202 @@
+// NDJSON into and out of a store, and a process that forwards lines to an HTTP endpoint.
+import assert from 'node:assert/strict'
+import { fork } from 'node:child_process'
+import { once } from 'node:events'
+import { appendFileSync, createReadStream, existsSync, mkdtempSync, rmSync } from 'node:fs'
+import { createServer } from 'node:http'
+import { join } from 'node:path'
+import { Readable, Writable } from 'node:stream'
+import { buffer } from 'node:stream/consumers'
+import { pipeline } from 'node:stream/promises'
+import { payloads, START_TIME, times } from '../lib/data.mjs'
+import { openSqlite } from '../lib/stores.mjs'
+
+const IMPORTED_LINES = 20_000
+const FORWARDED_LINES = 1_000_000
+const INSERT_ROWS = 100
+const COMMIT_ROWS = 4000
+const PAGE_ROWS = 1000
+
+/** The settings that docs/reference/performance.md recommends for a machine with little memory. */
+const SMALL_HEAP = { NODE_OPTIONS: '--max-semi-space-size=8 --max-old-space-size=128', MALLOC_ARENA_MAX: '1' }
+
+const eventAt = seq => ({ seq, ...payloads.json(seq) })
+
+/** Returns the path of a file with one event per line. */
+async function inputFile({ fixture }, count) {
+  const directory = await fixture(`lines-${count}`, directory => {
+    for (let at = 0; at < count; at += PAGE_ROWS) {
+      const lines = times(Math.min(PAGE_ROWS, count - at), i => `${JSON.stringify(eventAt(at + i))}\n`)
+      appendFileSync(join(directory, 'input'), lines.join(''))
+    }
+  })
+  return join(directory, 'input')
+}
+
+const lineStores = {
+  async 'walrus-wal'({ walrus, directory }) {
+    const wal = await walrus.openWal(directory, { encoding: walrus.json() })
+    return {
+      count: () => wal.lastIndex,
+      last: () => wal.getSync(wal.lastIndex).data,
+      importFile: path => pipeline(createReadStream(path), wal.writable({ input: 'lines' })),
+      exportLines: () => wal.readable({ as: 'ndjson', live: false }),
+      close: () => wal.close(),
+    }
+  },
+
+  /** Stores each line as it is. json_valid() is faster than JSON.parse(). */
+  async SQLite({ directory }) {
+    const db = await openSqlite(directory)
+    db.exec('CREATE TABLE events (id INTEGER PRIMARY KEY, data CHECK (json_valid(data)))')
+    const inserts = []
+    const insertAll = db.transaction(lines => {
+      for (let i = 0; i < lines.length; i += INSERT_ROWS) {
+        const rows = lines.slice(i, i + INSERT_ROWS)
+        inserts[rows.length] ??= db.prepare(`INSERT INTO events (data) VALUES ${rows.map(() => '(?)')}`)
+        inserts[rows.length].run(rows)
+      }
+    })
+    const select = text => db.prepare(`SELECT ${text}`).pluck()
+    const selectPage = select(`data FROM events WHERE id > ? ORDER BY id LIMIT ${PAGE_ROWS}`)
+    const count = () => select('max(id) FROM events').get() ?? 0
+
+    async function importFile(path) {
+      const pending = []
+      let rest = ''
+      for await (const chunk of createReadStream(path, 'utf8')) {
+        const lines = (rest + chunk).split('\n')
+        rest = lines.pop()
+        pending.push(...lines)
+        if (pending.length >= COMMIT_ROWS) insertAll(pending.splice(0))
+      }
+      insertAll(pending)
+    }
+
+    function* pages() {
+      const metadata = `"term":0,"timestamp":${START_TIME},"checksum":1234567890`
+      for (let after = 0, end = count(); after < end; after += PAGE_ROWS) {
+        const lines = selectPage.all(after).map((data, i) => `{"index":${after + i + 1},${metadata},"data":${data}}\n`)
+        yield Buffer.from(lines.join(''))
+      }
+    }
+
+    return {
+      count,
+      last: () => JSON.parse(select('data FROM events ORDER BY id DESC LIMIT 1').get()),
+      importFile,
+      exportLines: () => Readable.from(pages()),
+      close: () => db.close(),
+    }
+  },
+}
+
+/** `setUp(store, path, count)` returns the step. */
+function storeWorkload(setUp) {
+  const contenders = {}
+  for (const [name, open] of Object.entries(lineStores)) {
+    contenders[name] = async context => {
+      const count = context.scaled(IMPORTED_LINES)
+      const path = await inputFile(context, count)
+      const store = await open(context)
+      context.after(() => store.close())
+      return setUp(store, path, count)
+    }
+  }
+  return { unit: 'entries/s', contenders }
+}
+
+function importing(store, path, count) {
+  return async () => {
+    const before = store.count()
+    await store.importFile(path)
+    assert.deepEqual([store.count() - before, store.last()], [count, eventAt(count - 1)])
+    return count
+  }
+}
+
+async function exporting(store, path, count) {
+  await store.importFile(path)
+  return async () => {
+    let lines = 0
+    let lastChunk
+    function write(chunk, _encoding, callback) {
+      for (let at = chunk.indexOf(10); at >= 0; at = chunk.indexOf(10, at + 1)) lines++
+      lastChunk = chunk
+      callback()
+    }
+    await pipeline(store.exportLines(), new Writable({ write }))
+
+    const { index, data } = JSON.parse(lastChunk.subarray(lastChunk.lastIndexOf(10, -2) + 1))
+    assert.deepEqual([lines, index, data], [count, count, eventAt(count - 1)])
+    return count
+  }
+}
+
+/** Forwards the file in a new process, and returns what that process has used once the sink has every line. */
+async function forward(context, { hasLog, env, input, count }) {
+  const complete = Promise.withResolvers()
+  let received = 0
+  const sink = createServer(async (request, response) => {
+    for (const [, seq] of (await buffer(request)).toString('latin1').matchAll(/"seq":(\d+)/g)) {
+      if (Number(seq) !== received++) complete.reject(new Error(`Line ${seq} arrived out of order`))
+    }
+    response.writeHead(204).end()
+    if (received === count) complete.resolve()
+  })
+  await once(sink.listen(0, '127.0.0.1'), 'listening')
+
+  const directory = mkdtempSync(join(context.directory, 'buffer-'))
+  const config = { hasLog, root: context.root, directory, input, url: `http://127.0.0.1:${sink.address().port}/` }
+  const options = { execArgv: [], env: { ...process.env, ...env } }
+  const child = fork(new URL('../lib/forwarder.mjs', import.meta.url), [JSON.stringify(config)], options)
+  const exited = once(child, 'exit')
+  exited.then(() => complete.reject(new Error('The forwarder exited')))
+  try {
+    await complete.promise
+    child.send('report')
+    return (await once(child, 'message'))[0]
+  } finally {
+    child.kill('SIGKILL')
+    await exited
+    sink.close().closeAllConnections()
+    rmSync(directory, { recursive: true })
+  }
+}
+
+/** `pick(usage, count)` returns the figure. */
+function forwarderWorkload(pick, env = {}) {
+  const contender = hasLog => async context => {
+    const count = context.scaled(FORWARDED_LINES)
+    const input = await inputFile(context, count)
+    return async () => pick(await forward(context, { hasLog, env, input, count }), count)
+  }
+  return {
+    contenders: { 'walrus-wal': contender(true), 'Without a log': contender(false) },
+    singleRound: true,
+    skip: ({ root }) => !existsSync(join(root, 'dist/http.js')) && 'this build has no forwardToHttp()',
+  }
+}
+
+export const lines = [
+  { name: 'lines-json', title: 'Import a file of NDJSON', target: 0.7, ...storeWorkload(importing) },
+  { name: 'export', title: 'Export as NDJSON', target: 3.5, ...storeWorkload(exporting) },
+  {
+    name: 'forward-cpu',
+    title: 'Forward lines to HTTP, CPU time',
+    unit: 'ns per event',
+    ...forwarderWorkload(({ cpuMicroseconds }, count) => (1000 * cpuMicroseconds) / count),
+  },
+  {
+    name: 'forward-memory',
+    title: 'Forward lines to HTTP, peak memory',
+    unit: 'MiB',
+    ...forwarderWorkload(({ peakMiB }) => peakMiB),
+  },
+  {
+    name: 'forward-small-heap',
+    title: 'The same with the settings for limited memory',
+    unit: 'MiB',
+    ...forwarderWorkload(({ peakMiB }) => peakMiB, SMALL_HEAP),
+  },
+]
