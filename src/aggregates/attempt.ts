@@ -77,6 +77,11 @@ export class Attempt<In> {
   #caughtUp: Promise<unknown> | undefined
   /** The log's bounds before the first load. */
   #start: Bounds | undefined
+  /**
+   * Where the log ended at the last load, counting accepted entries if a load saw some. Unlike the index of a loaded
+   * entry, this is never in the middle of a batch.
+   */
+  #endIndex = 0
   /** Whether the log changed between the start of the first load and the end of the last. */
   #hasLogChanged = false
   #hasLoadFailed = false
@@ -197,6 +202,7 @@ export class Attempt<In> {
 
       const loaded = { key, states, base }
       this.#loaded.push(loaded)
+      this.#endIndex = Math.max(this.#endIndex, uncommitted === undefined ? log.committedIndex : log.lastIndex)
       if (uncommitted !== undefined) this.#hasLoadedUncommitted = true
       else if (line !== undefined) line.note = loaded
       return base.state
@@ -298,32 +304,31 @@ export class Attempt<In> {
     // This attempt changes nothing, so the next one need not wait for it.
     this.#turn?.end()
 
+    // A failed load counts as a read, because a stale state may have led to it.
+    const readCount = this.#loaded.length + (this.#hasLoadFailed ? 1 : 0)
+
     const log = this.#log
     if (this.#hasLoadedUncommitted) {
       // After a truncation, the index could belong to another entry, or to none.
       const truncated = this.#findTruncated()
       if (truncated !== undefined) return truncated
-      await log.committed(this.#highestLoadedIndex())
+      await log.committed(readCount === 1 ? this.#highestLoadedIndex() : this.#endIndex)
     }
 
-    // A single read is always consistent. So are several committed ones, if the log did not change between them. A
-    // failed load counts as a read, because a stale state may have led to it.
-    const readCount = this.#loaded.length + (this.#hasLoadFailed ? 1 : 0)
+    // A single read is always consistent. So are several committed ones, if the log did not change between them.
     const areReadsConsistent = readCount < 2 || !(this.#hasLogChanged || this.#hasLoadedUncommitted)
     if (areReadsConsistent) return this.#findTruncated()
 
     return log.keyIndex.query(() => this.#findTruncated() ?? this.#findStale())
   }
 
-  /** Finds a state that was not the newest of its key at the earliest index where the attempt can take effect. */
+  /** Finds a state that was not the newest of its key at the index where the attempt takes effect. */
   #findStale(): Conflict | undefined {
     const { keyIndex, firstIndex, committedIndex } = this.#log
-    const start = this.#start!
 
     // Nothing shows at which index a load failed, or a head truncation emptied a key. Only the present is safe then.
-    const needsPresent = this.#hasLoadFailed || firstIndex !== start.firstIndex
-    const earliestIndex = Math.max(start.committedIndex, this.#highestLoadedIndex())
-    const lastIndex = needsPresent ? committedIndex : Math.min(earliestIndex, committedIndex)
+    const needsPresent = this.#hasLoadFailed || firstIndex !== this.#start!.firstIndex
+    const lastIndex = needsPresent ? committedIndex : this.#endIndex
 
     for (const { key, base } of this.#loaded) {
       const latest = findLatest(keyIndex, key, { firstIndex, lastIndex })

@@ -193,6 +193,21 @@ describe('commands that depend on an uncommitted command', () => {
     expect(await both).toEqual([1, 5])
   })
 
+  test('do not report its first event without its second', async () => {
+    const { wal, totals, read } = await setup()
+    wal.setDisk('held')
+    const transfer = command(wal, async ({ load, append }) => {
+      append('a', (await load(totals, 'a')) - 1)
+      append('b', 1)
+    })
+    await until(() => wal.lastIndex === 2)
+    const both = read('a', 'b')
+    await turns()
+    wal.setDisk('ok')
+    await transfer
+    expect(await both).toEqual([-1, 1])
+  })
+
   test('see a later entry that was acknowledged with the same commit', async () => {
     const { wal, totals, read } = await setup()
     // This delays the command's continuation, as a tracing wrapper does.

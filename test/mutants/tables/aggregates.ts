@@ -4,7 +4,7 @@ export const AGGREGATES: readonly Mutant[] = [
   {
     name: 'a refusal does not wait for the commit that it saw',
     file: 'src/aggregates/attempt.ts',
-    from: '      await log.committed(this.#highestLoadedIndex())\n',
+    from: '      await log.committed(readCount === 1 ? this.#highestLoadedIndex() : this.#endIndex)\n',
     to: '',
     suites: ['test/aggregates/busy-keys.test.ts'],
   },
@@ -29,6 +29,13 @@ export const AGGREGATES: readonly Mutant[] = [
     to: '!this.#hasLoadedUncommitted',
     suites: ['test/aggregates/shared.test.ts'],
     tests: 'never coexisted',
+  },
+  {
+    name: 'reads are validated in the middle of a batch',
+    file: 'src/aggregates/attempt.ts',
+    from: 'needsPresent ? committedIndex : this.#endIndex',
+    to: 'needsPresent ? committedIndex : this.#highestLoadedIndex()',
+    suites: ['test/aggregates/busy-keys.test.ts'],
   },
   {
     name: 'a failed load does not count as a read',
