@@ -249,7 +249,7 @@ export class Attempt<In> {
 
     // This also applies to the keys that the command has not loaded.
     for (const { entry } of this.#events) {
-      if (this.#lines.wouldJump(entry.key!, this.#turn)) return { conflictKey: entry.key!, version: undefined }
+      if (this.#lines.wouldJump(entry.key!, this.#turn?.keys)) return { conflictKey: entry.key!, version: undefined }
     }
     return undefined
   }
@@ -275,7 +275,7 @@ export class Attempt<In> {
     const entries = this.#events.map(({ entry }) => entry)
     const payloads = this.#events.map(({ payload }) => payload)
     const conditions = this.#loaded.map(({ key, base }) => ({ key, version: base.version, lastIndex: base.lastIndex }))
-    const options = { signal, [COMMAND]: { payloads, conditions, turn: this.#turn?.id } }
+    const options = { signal, [COMMAND]: { payloads, conditions, turn: this.#turn } }
 
     const firstIndex = this.#log.lastIndex + 1
     const appended = this.#wal.appendEntries(entries, options)

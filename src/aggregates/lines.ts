@@ -45,11 +45,11 @@ export class Lines {
   }
 
   /**
-   * Whether an append to `key` would waste the turn of a command that is waiting for the key. A turn that has expired may
-   * still append, or a function that always outlasts its turn could never finish.
+   * Whether an append to `key` would waste the turn of a command that is waiting for the key. A command whose turn is
+   * over may still append to `turnKeys`, or a function that always outlasts its turn could never finish.
    */
-  wouldJump(key: string, turn: CommandTurn | undefined): boolean {
-    return this.#lines.has(key) && !turn?.keys.includes(key)
+  wouldJump(key: string, turnKeys: readonly string[] | undefined): boolean {
+    return this.#lines.has(key) && !turnKeys?.includes(key)
   }
 
   /**

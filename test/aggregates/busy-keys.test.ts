@@ -254,6 +254,27 @@ describe('the line of a busy key', () => {
     turn.end()
   })
 
+  test('lets commands that do not load the key run at the same time, once the earlier turns are over', async () => {
+    const { wal } = await setup()
+    const turn = linesOf(internalsOf(wal)!.log).join(['a'], Infinity)
+    const mayReturn = deferred<void>()
+    let attempts = 0
+    const credit = () =>
+      command(wal, async ({ append }) => {
+        append('a', 1)
+        if (++attempts > 5) await mayReturn.promise
+      })
+    const credits = Promise.all(times(5, credit))
+    await turns()
+    expect([attempts, wal.lastIndex]).toEqual([5, 0])
+
+    turn.end()
+    await turns(1)
+    expect(attempts).toBe(10)
+    mayReturn.resolve()
+    await credits
+  })
+
   test('lets a waiting command abort, and keeps the order of the others', async () => {
     const { wal, settled, take } = await setup()
     const lines = linesOf(internalsOf(wal)!.log)

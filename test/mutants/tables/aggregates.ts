@@ -106,8 +106,15 @@ export const AGGREGATES: readonly Mutant[] = [
   {
     name: 'commands jump the line',
     file: 'src/aggregates/lines.ts',
-    from: 'this.#lines.has(key) && !turn?.keys.includes(key)',
+    from: 'this.#lines.has(key) && !turnKeys?.includes(key)',
     to: 'false',
+    suites: ['test/aggregates/busy-keys.test.ts'],
+  },
+  {
+    name: 'commands that did not load a key run one at a time',
+    file: 'src/aggregates/retry.ts',
+    from: 'if (count > 1 && !needsExclusiveTurn) turn?.end()',
+    to: '',
     suites: ['test/aggregates/busy-keys.test.ts'],
   },
   {
@@ -142,7 +149,7 @@ export const AGGREGATES: readonly Mutant[] = [
   {
     name: 'the owner lets other processes jump the line',
     file: 'src/shared/owner.ts',
-    from: 'if (request.turn !== undefined) this.#assertJumpsNoLine(request, turn)',
+    from: 'if (request.turn !== undefined) this.#assertJumpsNoLine(request)',
     to: '',
     suites: ['test/aggregates/shared.test.ts'],
     tests: 'longer than timeoutMs',
