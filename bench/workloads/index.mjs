@@ -1,3 +1,4 @@
+import { cluster } from './cluster.mjs'
 import { commands } from './commands.mjs'
 import { jetstream } from './jetstream.mjs'
 import { keys } from './keys.mjs'
@@ -39,6 +40,7 @@ export const workloads = Object.entries({
   keys,
   commands,
   service,
+  cluster,
   stalls,
   lifecycle,
   large,

@@ -5,6 +5,7 @@ import { once } from 'node:events'
 import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { cannotSlowDisk, slowDisk } from '../lib/slow-disk.mjs'
+import { importBuild } from '../lib/stores.mjs'
 
 const WORKERS = 3
 const ACCOUNTS = 3000
@@ -14,7 +15,7 @@ const ROUND_MS = 500
 
 const sum = values => values.reduce((a, b) => a + b, 0)
 
-/** Resolves with a function that sends the worker a request. */
+/** Resolves with a function that sends the worker a request. Its `child` is the process. */
 async function startWorker(context, config, env) {
   const child = fork(new URL('../lib/service-worker.mjs', import.meta.url), [JSON.stringify(config)], { env })
   const exited = once(child, 'exit').then(() => [])
@@ -23,28 +24,33 @@ async function startWorker(context, config, env) {
     return messages.length > 0 ? messages[0] : assert.fail('A worker exited')
   }
   context.after(() => {
-    child.disconnect()
+    if (child.connected) child.disconnect()
     return exited
   })
   await reply()
-  return (request, input) => {
+  function ask(request, input) {
     child.send([request, input])
     return reply()
   }
+  return Object.assign(ask, { child })
+}
+
+/** Starts the workers in turn, so that the first becomes the owner. */
+export async function startWorkers(context, config, env) {
+  const directory = join(context.directory, 'store')
+  mkdirSync(directory)
+  const common = { ...config, root: context.root, directory, accounts: context.scaled(ACCOUNTS) }
+  const workers = []
+  for (let i = 0; i < WORKERS; i++) workers.push(await startWorker(context, { ...common, number: i }, env))
+  return workers
 }
 
 /** A contender whose step runs the service for one round and returns the `measured` field of its result. */
-const contender = (store, { measured, isSlowDisk }) =>
+export const contender = (store, { measured, isSlowDisk, warmUpOperations = WARM_UP_OPERATIONS, startServers }) =>
   async function setUp(context) {
-    const { root, scaled } = context
-    const directory = join(context.directory, 'store')
-    mkdirSync(directory)
+    const { scaled } = context
     const env = { ...process.env, ...(isSlowDisk && slowDisk(context.directory)) }
-    const workers = []
-    for (let i = 1; i <= WORKERS; i++)
-      workers.push(
-        await startWorker(context, { store, root, directory, accounts: scaled(ACCOUNTS), seed: 7919 * i }, env),
-      )
+    const workers = await startWorkers(context, { store, ...(await startServers?.(context)) }, env)
     const askAll = (request, input) => Promise.all(workers.map(ask => ask(request, input)))
     context.after(async () => {
       const booked = await askAll('booked')
@@ -61,9 +67,12 @@ const contender = (store, { measured, isSlowDisk }) =>
     }
     const step = async () => (await round())[measured]
     await workers[0]('open')
-    for (let done = 0; done < scaled(WARM_UP_OPERATIONS); ) done += (await round()).operations
+    for (let done = 0; done < scaled(warmUpOperations); ) done += (await round()).operations
     return step
   }
+
+/** call() is a method, so a build shows it only on an open log. serveJetStreamWal() came with it. */
+const hasCall = async root => 'serveJetStreamWal' in (await importBuild(root, 'jetstream'))
 
 function workload(store, unit, { measured = 'operations', isSlowDisk = false } = {}) {
   const options = { measured, isSlowDisk }
@@ -71,8 +80,9 @@ function workload(store, unit, { measured = 'operations', isSlowDisk = false } =
     unit,
     warmUpMs: 1,
     contenders: { 'walrus-wal': contender(store, options), SQLite: contender('sqlite', options) },
-    skip({ walrus }) {
-      if (store === 'command' && walrus.command === undefined) return 'a build has no command()'
+    async skip({ walrus, root }) {
+      if (store !== 'update' && walrus.command === undefined) return 'a build has no command()'
+      if (store === 'call' && !(await hasCall(root))) return 'a build has no call()'
       return isSlowDisk && cannotSlowDisk()
     },
   }
@@ -80,13 +90,21 @@ function workload(store, unit, { measured = 'operations', isSlowDisk = false } =
 
 /** The row of the README. */
 export const serviceJob = {
-  name: 'service',
-  title: 'Event-sourced service: `command()` from three workers',
-  target: 1.24,
-  ...workload('command', 'operations/s'),
+  name: 'call',
+  title: 'Event-sourced service: `call()` from three workers',
+  target: 0.8,
+  ...workload('call', 'operations/s'),
 }
 
 export const service = [
+  {
+    name: 'call-slow',
+    title: 'call(), 2 ms per sync',
+    target: 0.6,
+    ...workload('call', 'operations/s', { isSlowDisk: true }),
+  },
+  { name: 'call-cpu', title: 'call(), all processes', target: 1.3, ...workload('call', 'µs CPU') },
+  { name: 'service', title: 'command() in each worker', target: 1.24, ...workload('command', 'operations/s') },
   {
     name: 'service-slow',
     title: 'command(), 2 ms per sync',

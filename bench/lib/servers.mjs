@@ -1,0 +1,112 @@
+// Replicated servers on loopback. Every link, from a host to a server and between servers, has a round trip of 1 ms.
+import { execFileSync, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { appendFileSync, chmodSync, chownSync, existsSync, mkdirSync, writeFileSync } from 'node:fs'
+import { connect, createServer } from 'node:net'
+import { dirname, join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { fileURLToPath } from 'node:url'
+
+const ROUND_TRIP_MS = 1
+const TOOLS = fileURLToPath(new URL('../../build/tools', import.meta.url))
+const NATS_SERVER = join(TOOLS, 'nats-server')
+const POSTGRES_BIN = join(TOOLS, 'conda/postgres/bin')
+
+export const lacksServers = () =>
+  !(existsSync(NATS_SERVER) && existsSync(POSTGRES_BIN)) && 'run scripts/install-test-tools.sh to install the servers'
+
+async function listen(server) {
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  return server.address().port
+}
+
+/** Returns a free port for a server, and the port of a proxy that delays what is sent to it. */
+async function delayedPort() {
+  const probe = createServer()
+  const port = await listen(probe)
+  const proxy = createServer({ noDelay: true }, near => {
+    const far = connect({ port, host: '127.0.0.1', noDelay: true })
+    near.on('data', data => setTimeout(() => far.write(data), ROUND_TRIP_MS))
+    far.pipe(near)
+    for (const event of ['error', 'close']) {
+      near.on(event, () => far.destroy())
+      far.on(event, () => near.destroy())
+    }
+  })
+  const delayed = await listen(proxy.unref())
+  await once(probe.close(), 'close')
+  return { port, delayed }
+}
+
+/** The server ends after the last round, or with this process if a round fails. */
+function startServer(context, command, args, options, stopSignal) {
+  const server = spawn(command, args, { ...options, stdio: 'ignore' })
+  const exited = once(server, 'exit')
+  process.on('exit', () => server.kill(stopSignal))
+  context.after(() => {
+    server.kill(stopSignal)
+    return exited
+  })
+  return server
+}
+
+/** Three servers that sync every write. Returns their addresses, and their processes by server name. */
+export async function startNatsCluster(context) {
+  const nodes = []
+  for (const name of ['n1', 'n2', 'n3']) nodes.push({ name, clients: await delayedPort(), routes: await delayedPort() })
+
+  const processes = {}
+  for (const { name, clients, routes } of nodes) {
+    const path = join(context.directory, name)
+    const peers = nodes.filter(node => node.name !== name).map(node => `nats://127.0.0.1:${node.routes.delayed}`)
+    const config = `
+      server_name: ${name}
+      listen: 127.0.0.1:${clients.port}
+      jetstream { store_dir: ${JSON.stringify(path)}, sync_interval: always }
+      cluster { name: bench, listen: 127.0.0.1:${routes.port}, advertise: "127.0.0.1:${routes.delayed}", routes: ${JSON.stringify(peers)} }`
+    writeFileSync(`${path}.conf`, config)
+    processes[name] = startServer(context, NATS_SERVER, ['-c', `${path}.conf`], {}, 'SIGKILL')
+  }
+  return { servers: nodes.map(({ clients }) => `127.0.0.1:${clients.delayed}`), processes }
+}
+
+/** A primary whose commits wait until one of two standbys has synced them, like a majority of three NATS servers. */
+export async function startPostgresCluster(context) {
+  const directory = join(context.directory, 'postgres')
+  mkdirSync(directory)
+  // PostgreSQL does not run as root, and the other user must be able to pass through the temporary directories.
+  const user = process.getuid() === 0 ? { uid: 65534, gid: 65534 } : undefined
+  if (user) {
+    chownSync(directory, user.uid, user.gid)
+    for (const parent of [dirname(context.directory), dirname(dirname(context.directory))]) chmodSync(parent, 0o711)
+  }
+  const options = { ...user, cwd: directory }
+  const run = (command, ...args) => execFileSync(command, args, { ...options, stdio: 'pipe' })
+  const configure = (name, text) => appendFileSync(join(directory, name, 'postgresql.conf'), `${text}\n`)
+
+  const primary = await delayedPort()
+  run(join(POSTGRES_BIN, 'initdb'), '-D', 'primary', '-U', 'bench', '-A', 'trust', '--no-sync', '--no-locale')
+  configure('primary', "listen_addresses = '127.0.0.1'\nunix_socket_directories = ''\nwal_keep_size = 1GB")
+  const standbys = ['standby1', 'standby2']
+  for (const name of standbys) {
+    run('cp', '-a', 'primary', name)
+    run('touch', `${name}/standby.signal`)
+    configure(name, `primary_conninfo = 'host=127.0.0.1 port=${primary.delayed} user=bench'`)
+  }
+  configure('primary', "synchronous_standby_names = 'ANY 1 (*)'")
+  const start = (name, port) =>
+    startServer(context, join(POSTGRES_BIN, 'postgres'), ['-D', name, '-p', port], options, 'SIGQUIT')
+  start('primary', primary.port)
+
+  const { default: pg } = await import('pg')
+  const database = { host: '127.0.0.1', port: primary.delayed, user: 'bench', database: 'postgres' }
+  const pool = new pg.Pool(database)
+  const isUp = () => pool.query('SELECT 1').catch(() => false)
+  while (!(await isUp())) await sleep(100)
+  for (const name of standbys) start(name, (await delayedPort()).port)
+  await pool.query(
+    'CREATE TABLE events (position bigserial UNIQUE, key text, version int, data jsonb, PRIMARY KEY (key, version))',
+  )
+  await pool.end()
+  return { database }
+}
