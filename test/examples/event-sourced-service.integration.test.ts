@@ -21,8 +21,8 @@ const NAME = '06-event-sourced-service'
 const WORKERS = 2
 const RELOADS = IS_SOAK ? 50 : 4
 const guide = readFileSync(fromRoot('docs/guides/event-sourced-service.md'), 'utf8')
-/** The last two, the read model and Fastify, are not part of the example. */
 const blocks = Array.from(guide.matchAll(/```ts.*?\n(.*?)```/gs), ([, code]) => code!)
+const blockWith = (text: string) => blocks.find(code => code.includes(text))!
 const eventually = (check: () => unknown) => vi.waitFor(check, { timeout: 100_000, interval: 50 })
 
 const scripts = { 'node:http': '', Fastify: '' }
@@ -31,20 +31,23 @@ beforeAll(async () => {
   const directory = await compileExamples('service')
   scripts['node:http'] = join(directory, `${NAME}.js`)
   scripts.Fastify = join(directory, `${NAME}-fastify.js`)
-  writeFileSync(scripts.Fastify, onFastify(readFileSync(scripts['node:http'], 'utf8')))
+  const read = (name: string) => readFileSync(join(directory, `${name}.js`), 'utf8')
+  writeFileSync(scripts.Fastify, read(NAME).replace('seats-server.js', 'seats-fastify.js'))
+  writeFileSync(join(directory, 'seats-fastify.js'), onFastify(read('seats-server')))
 })
 
 /** Replaces the example's server with the guide's lines for Fastify, and lists the seats from the read model. */
 function onFastify(program: string): string {
   const routes = `
-    ${blocks.at(-2)!.replace(/<string, string>|: Promise<.*>|(?<=key)!/g, '')}
+    const wal = log
+    ${blockWith('function queryHolders').replace(/<string, string>|: Promise<.*>|(?<=key)!/g, '')}
     app.get('/seats', async () => Object.keys(await queryHolders()))
     app.addContentTypeParser('*', (_request, _body, done) => done(null))
-    app.get('/feed', (request, reply) => sendFeed(request.raw, reply.hijack().raw))
-    app.all('/*', async request => JSON.stringify((await route(request.raw)) ?? null))`
+    app.get('/feed', (request, reply) => sendFeed(log, request.raw, reply.hijack().raw))
+    app.all('/*', async request => JSON.stringify((await route(service, request.raw)) ?? null))`
   const lines = /^const app = Fastify.*?(?=```)/ms.exec(guide)![0].replace('await app.ready', `${routes}\n$&`)
-  const server = /^const server = createServer\(.*?^}\);$/ms.exec(program)![0]
-  return `import Fastify from 'fastify'\n${program.replace(server, lines)}`
+  const server = /^( +)const server = createServer\(.*?^\1}\);$/ms.exec(program)![0]
+  return `import Fastify from 'fastify'\n${program.replace(server, lines).replace('function listen', 'async $&')}`
 }
 
 async function freePort(): Promise<number> {
@@ -146,10 +149,22 @@ async function subscribe({ open }: Service, lastKey: string) {
   return { ended }
 }
 
-it('is the program that the guide shows', () => {
-  expect(blocks.slice(0, -2).join('\n')).toBe(
-    readFileSync(fromRoot('examples', `${NAME}.ts`), 'utf8').replace(/^.*\n/, ''),
-  )
+it.each([NAME, 'seats', 'seats-server', '15-service-on-three-hosts'])('shows all of %s.ts in the guide', name => {
+  const source = readFileSync(fromRoot('examples', `${name}.ts`), 'utf8')
+  // The first paragraph has the imports, which differ because the guide's code is one module.
+  for (const paragraph of source.replaceAll('export ', '').split('\n\n').slice(1)) expect(guide).toContain(paragraph)
+})
+
+it("runs the guide's lines for one process", async () => {
+  const script = join(dirname(scripts['node:http']), 'one-process.js')
+  const imports = "import { json } from 'walrus-wal'\nimport { serve } from './seats.js'\n"
+  const lines = blockWith('await openWal(').replace('<Event>', '')
+  writeFileSync(script, `${imports}${lines}console.log(await functions.seats())`)
+
+  const cwd = tempDirectory('one-process')
+  onTestFinished(() => rmSync(cwd, { recursive: true }))
+  const { stdout } = await promisify(execFile)(process.execPath, [script], { cwd, env: { EMAIL_SECRET: 'test' } })
+  expect(stdout).toBe("[ 'seat-12A' ]\n")
 })
 
 it.each(['node:http', 'Fastify'] as const)(

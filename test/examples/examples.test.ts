@@ -14,6 +14,7 @@ const needServer = [
   '09-jetstream-failover.ts',
   '11-kafka-ingestion.ts',
   '13-mqtt-outbox.ts',
+  '15-service-on-three-hosts.ts',
 ]
 
 let compiled: string

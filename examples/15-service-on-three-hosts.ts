@@ -1,0 +1,15 @@
+// The service of example 06, replicated by three NATS servers. Every host runs this same program.
+import { connect } from '@nats-io/transport-node'
+import { json } from 'walrus-wal'
+import { followJetStreamWal, serveJetStreamWal } from 'walrus-wal/jetstream'
+import { type Event, serve } from './seats.js'
+import { listen } from './seats-server.js'
+
+const servers = (process.env['NATS_SERVERS'] ?? '127.0.0.1:4222,127.0.0.1:4223,127.0.0.1:4224').split(',')
+// A lost machine closes no connections. By default the client takes minutes to notice, and gives up after ten attempts.
+const failover = { pingInterval: 1000, timeout: 2000, maxReconnectAttempts: -1, waitOnFirstConnect: true }
+const connection = await connect({ servers, ...failover })
+
+const service = serveJetStreamWal(connection, 'customers', { encoding: json<Event>(), durability: 'disk', serve })
+const follower = await followJetStreamWal(connection, 'customers', { encoding: json<Event>(), waitForLog: true })
+listen(service, follower)

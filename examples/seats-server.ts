@@ -1,0 +1,85 @@
+// The HTTP server of the seat reservation service. It is the same on one machine and on several.
+import cluster from 'node:cluster'
+import { once, setMaxListeners } from 'node:events'
+import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
+import { Server } from 'node:net'
+import { json as readJson } from 'node:stream/consumers'
+import { pipeline } from 'node:stream/promises'
+import { health, type ReadableWal, WalError } from 'walrus-wal'
+import type { Caller } from 'walrus-wal/shared'
+import { type Event, refuse, type serve } from './seats.js'
+
+type Log = ReadableWal<Event>
+type Service = Caller<ReturnType<typeof serve>> & { isOwner: boolean; close(): Promise<void> }
+
+const stopping = new AbortController()
+setMaxListeners(0, stopping.signal)
+
+async function sendFeed(log: Log, request: IncomingMessage, response: ServerResponse): Promise<void> {
+  const lastEventId = request.headers['last-event-id']
+  const feed = log.readable({ keyPrefix: 'customer-', from: 'end', as: 'sse', lastEventId, signal: stopping.signal })
+  response.once('close', () => feed.destroy())
+  try {
+    await once(feed, 'readable') // The first comment arrives once the id is validated.
+    response.writeHead(200, {
+      'content-type': 'text/event-stream',
+      'cache-control': 'no-store, no-transform', // Otherwise compression() in Express buffers the events,
+      'x-accel-buffering': 'no', // and so does nginx.
+    })
+    await pipeline(feed, response)
+  } catch (error) {
+    const code = error instanceof WalError && error.code
+    if (code === 'WAL_TRUNCATED' && !response.headersSent) throw refuse(410, 'Reload the page')
+    if (code) console.error('feed failed:', error)
+    response.destroy() // The client reconnects.
+  }
+}
+
+async function route(service: Service, request: IncomingMessage): Promise<unknown> {
+  const { method, url = '' } = request
+  if (method === 'GET' && url === '/seats') return service.call('seats')
+  if (method === 'GET' && url === '/health') {
+    if (!health(service).ok) throw refuse(503, 'Unhealthy')
+    return 'ok'
+  }
+
+  const [, id, seat] = /^\/(customer-\w{1,64})(?:\/(seat-\w{1,64}))?$/.exec(url) ?? []
+  if (id && seat && method === 'PUT') return service.call('book', id, seat)
+  if (!id || seat) throw refuse(404, 'No such route')
+  if (method === 'GET') return service.call('customer', id)
+  if (method === 'DELETE') return service.call('erase', id)
+
+  const { email } = Object(await readJson(request).catch(() => undefined))
+  const isEmail = typeof email === 'string' && email.length <= 254
+  if (method !== 'PUT' || !isEmail) throw refuse(400, 'Expected PUT with { email }')
+  return service.call('register', id, email)
+}
+
+export function listen(service: Service, log: Log): void {
+  const server = createServer(async (request, response) => {
+    const isFeed = request.method === 'GET' && request.url === '/feed'
+    const answer = isFeed ? sendFeed(log, request, response) : route(service, request)
+    const body = await answer.catch(error => {
+      if (error.status === undefined) console.error(error)
+      response.statusCode = error.status ?? (error.code === 'WAL_INVALID_OPTION' ? 400 : 503)
+      return { error: error.status ? error.message : error.code }
+    })
+    if (response.headersSent) return
+    if (stopping.signal.aborted) response.setHeader('connection', 'close')
+    response.setHeader('content-type', 'application/json').end(JSON.stringify(body ?? null))
+  })
+
+  server.listen(Number(process.env['PORT'] ?? 3000), '127.0.0.1')
+  for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => stop(server, service))
+}
+
+async function stop(server: ReturnType<typeof createServer>, service: Service): Promise<void> {
+  stopping.abort() // Feeds never end by themselves.
+  setTimeout(() => server.closeAllConnections(), 20_000)
+  // Only stops accepting. server.close() would also drop the connections whose request has not arrived yet.
+  await new Promise(resolve => Server.prototype.close.call(server, resolve))
+  await service.close()
+  // Returns the connections that the cluster's primary has just assigned to this worker. They would hang otherwise.
+  if (cluster.worker) await once(cluster.worker.disconnect(), 'disconnect')
+  process.exit(0)
+}
