@@ -9,6 +9,7 @@ import {
   serveJetStreamWal,
 } from '../../src/jetstream/index.js'
 import { callSuite, type TestFunctions, testService } from '../calls/call-suite.js'
+import { readProjectFile } from '../helpers/project-files.js'
 import { eventually } from '../shared/helpers.js'
 import { startServer, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
@@ -238,21 +239,17 @@ it('ignores malformed messages, and replies only to the subjects of callers', as
 })
 
 it('needs only the documented permissions, without which a user can neither call nor see calls', async () => {
-  const streams = ['WAL_orders', 'KV_WALC_orders']
-  const api = ['INFO', 'MSG.GET', 'CREATE', 'PURGE'].flatMap(call =>
-    streams.map(name => `$JS.API.STREAM.${call}.${name}`),
-  )
-  const both = ['wal.orders.*', '$KV.WALC_orders.>']
-  const writer = { publish: [...api, '$JS.API.DIRECT.GET.WAL_orders', ...both], subscribe: ['_INBOX.>', ...both] }
-  const calls = 'wal.orders.calls.>'
+  const host = /```text\n(.*?)```/s.exec(readProjectFile('SECURITY.md'))![1]!
+  const calls = '"wal.orders.calls.>",'
   const permissions = {
-    host: { publish: [...writer.publish, calls], subscribe: [...writer.subscribe, calls], allow_responses: true },
-    writer,
-    listener: { ...writer, subscribe: [...writer.subscribe, calls] },
-    sender: { ...writer, publish: [...writer.publish, calls] },
+    host,
+    writer: host.replaceAll(calls, ''),
+    listener: host.replace(calls, ''),
+    sender: host.replace(`subscribe: [${calls}`, 'subscribe: ['),
+    admin: '',
   }
-  const users = Object.entries(permissions).map(([user, granted]) => ({ user, password: 'x', permissions: granted }))
-  const config = `authorization { users: ${JSON.stringify([...users, { user: 'admin', password: 'x' }])} }\nno_auth_user: admin`
+  const users = Object.entries(permissions).map(([user, granted]) => `{ user: ${user}, password: x\n${granted} }`)
+  const config = `authorization { users: [${users.join('\n')}] }\nno_auth_user: admin`
   const { server } = await startServer({ config })
   const as = (user: string) => server.connect({ user, pass: 'x' })
 
