@@ -8,12 +8,14 @@ import { isIndexed, writeIndex } from '../segments/catalog/index-file.js'
 import { LazySegment } from '../segments/catalog/lazy-segment.js'
 import { HEADER_CACHE_NAME, indexName } from '../segments/model/name.js'
 import type { Segment } from '../segments/model/segment.js'
+import { ScanFailure } from '../segments/reading/scan.js'
 import type { SegmentStore } from '../segments/writing/segment-store.js'
+import { unreadable } from './reading/errors.js'
 import type { ReadSide } from './reading/read-side.js'
 
 export interface IndexWriterConfig {
   fs: FileSystem
-  store: Pick<SegmentStore, 'directory' | 'logId' | 'ownership' | 'segments'>
+  store: Pick<SegmentStore, 'corruption' | 'directory' | 'logId' | 'ownership' | 'segments'>
   reads: Pick<ReadSide, 'tables' | 'seekIndex'>
   logger: Logger
   /** Id of the newest segment in the header cache, or 0. */
@@ -125,6 +127,7 @@ export class IndexWriter {
       // The segment may have been deleted during the write, which would orphan the index.
       if (!this.#exists(segment)) await fs.unlink(path)
     } catch (error) {
+      store.corruption.note(error instanceof ScanFailure ? unreadable(error, segment.firstIndex) : error)
       logger.warn({ path, error }, 'cannot write a segment index, reads will scan the segment')
     }
   }

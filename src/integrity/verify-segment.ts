@@ -2,10 +2,10 @@ import { areSameHeaders } from '../codec/metadata/segment-header.js'
 import type { Format, SegmentHeader } from '../codec/record/format.js'
 import type { Finding, SegmentInfo } from '../core/types.js'
 import { emptyEnd, Segment } from '../segments/model/segment.js'
+import { type Audit, auditContent, type Corruption } from '../segments/reading/audit.js'
 import type { ContentReader } from '../segments/reading/direct-reader.js'
 import { walkProducerSnapshot } from '../segments/reading/producers.js'
 import type { Walk } from '../segments/reading/window.js'
-import { type Audit, auditContent, type Corruption } from './audit.js'
 
 /** A segment to verify and its known extent. */
 export interface Target {

@@ -1,7 +1,7 @@
 import { afterEach, describe, expect, it } from 'vitest'
 import { createFormat } from '../../src/codec/create-format.js'
 import { resize } from '../../src/core/tuning.js'
-import { auditContent } from '../../src/integrity/audit.js'
+import { auditContent } from '../../src/segments/reading/audit.js'
 import { formats, headerFor } from '../codec/segment-bytes.js'
 import { runWalkInMemory, write } from '../codec/written-segment.js'
 

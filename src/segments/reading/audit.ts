@@ -1,8 +1,9 @@
-import { EntryPositions, type ScanState } from '../codec/bytes/memory.js'
-import type { Format, ScanStop, SegmentHeader } from '../codec/record/format.js'
-import { sizes } from '../core/tuning.js'
-import { lastNonZero, startScanIn } from '../segments/reading/scan.js'
-import type { Walk } from '../segments/reading/window.js'
+import { EntryPositions, type ScanState } from '../../codec/bytes/memory.js'
+import type { Format, ScanStop, SegmentHeader } from '../../codec/record/format.js'
+import { sizes } from '../../core/tuning.js'
+import type { Segment } from '../model/segment.js'
+import { lastNonZero, startScanIn } from './scan.js'
+import type { Walk } from './window.js'
 
 /** A byte range of a segment that contains no intact commit. */
 export interface Corruption {
@@ -80,6 +81,23 @@ export function* auditContent(format: Format, header: SegmentHeader, range: Audi
     // Guarantees progress if this commit is corrupt too.
     searchFrom = next.offset + format.alignment
   }
+}
+
+/**
+ * The intact commits around entry `index` of a corrupt segment. Returns undefined if that entry's commit is corrupt.
+ *
+ * It also does so if valid commits do not link up, to each other or to the next segment. Some of them then come from a
+ * diverged copy of the log, and nothing shows which.
+ */
+export function* findIntactRun(format: Format, segment: Segment, index: number): Walk<IntactRun | undefined> {
+  const { header, contentStart, end, sealed } = segment
+  const audit = yield* auditContent(format, header, { contentStart, limit: end.offset })
+
+  const hasBrokenLink = audit.corruptions.some(corruption => corruption.end === corruption.offset)
+  const hasForeignEnd = sealed && audit.endOffset === end.offset && audit.commitCrc !== end.commitCrc
+  if (hasBrokenLink || hasForeignEnd) return undefined
+
+  return audit.intactRuns.find(run => run.firstIndex <= index && index <= run.lastIndex)
 }
 
 function emptyAudit(header: SegmentHeader, contentStart: number): Audit {
