@@ -101,6 +101,8 @@ class Manifest:
         count = u32(data, 168)
         self.epochs = [Epoch(data[at : at + 24]) for at in range(176, 176 + 24 * count, 24)]
         self.recovery_point = DurablePosition(self.epochs[-1], u64(data, 112), u64(data, 120), u64(data, 128))
+        # None if it is not recorded, and 0 if no deletion is pending.
+        self.pending_deletion = u64(data, len(data) - 14) if u32(data, 20) & 32 else None
 
 
 def read_watermark(directory, log_id):

@@ -3,6 +3,7 @@ import { describe, expect, it } from 'vitest'
 import { copyWal, repairWal } from '../../../src/admin/index.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import type { FileLog } from '../../../src/file-log/file-log.js'
+import { findDeletedEntries } from '../../../src/file-log/reading/deletion-search.js'
 import { followWal, text, type Wal, type WalReader } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { appendKeys, versionsOf } from '../../contract/deletion-suite.js'
@@ -35,7 +36,7 @@ async function expectDeletions(wal: WalReader<string>): Promise<void> {
 
 async function deletedIndexes(wal: Wal<string>, lastIndex = wal.lastIndex): Promise<number[]> {
   const { keyIndex } = internalsOf(wal)!.log as FileLog<string, string>
-  const deleted = await keyIndex.deletedEntries({ firstIndex: wal.firstIndex, lastIndex })
+  const deleted = await findDeletedEntries({ keyIndex, log: wal }, { firstIndex: wal.firstIndex, lastIndex })
   const indexes = range(1, wal.lastIndex).filter(index => deleted.has(index))
   expect(deleted.countIn({ firstIndex: 1, lastIndex: 100_000 })).toBe(indexes.length)
   return indexes
@@ -131,7 +132,7 @@ it('firstLiveIndex() makes the deletions durable', async () => {
   expect([wal.durableIndex, await wal.firstLiveIndex(), wal.durableIndex]).toEqual([0, 2, 1])
 })
 
-it('deletedEntries() lists the entries that a later entry hides', async () => {
+it('findDeletedEntries() lists the entries that a later entry hides', async () => {
   const step = fc.tuple(
     fc.constantFrom('a', 'b'),
     fc.constantFrom(undefined, undefined, 'key', 'earlier'),
