@@ -52,6 +52,11 @@ export class CorruptionRecord {
     return report
   }
 
+  /** Call this once a segment has been read in full and found intact. */
+  forget(segment: string): void {
+    this.#locations.delete(segment)
+  }
+
   /** Names a recorded location that is still part of the log. Returns undefined if there is none. */
   describe(log: RetainedPart): string | undefined {
     for (const [key, location] of this.#locations) {

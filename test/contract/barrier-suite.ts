@@ -128,29 +128,25 @@ export function barrierSuite(createFixture: SimulatedFixtureFactory): void {
       expect((await tail.next()).value).toMatchObject({ index: nextIndex, data: 'waited' })
     })
 
-    test('lets checkpoints and truncateBefore() through while an earlier append waits for space', async () => {
+    test('rejects if an earlier append lacks space, which stays queued', async () => {
       const { fixture, wal } = await openWith(8)
       fixture.setDisk('full')
       const appended = wal.append('9')
-      const passed = walError(wal.truncateAfter(3), 'WAL_INDEX_OUT_OF_RANGE')
-      await until(() => wal.status === 'paused')
+      await walError(wal.truncateAfter(3), 'WAL_NO_SPACE')
+      expect(wal.status).toBe('paused')
       await wal.consumer('view').checkpoint(6)
       await wal.truncateBefore(7)
       fixture.setDisk('ok')
       await wal.resume()
-      expect([await appended, await passed]).toMatchObject([9, { firstIndex: 7, lastIndex: 9 }])
-      expect(await wal.append('10')).toBe(10)
+      expect([await appended, await wal.append('10')]).toEqual([9, 10])
     })
 
-    test('ends the pause that it caused if its index is passed in the meantime', async () => {
+    test('rejects without pausing the log if its own segment lacks space', async () => {
       const { fixture, wal } = await openWith(8)
       fixture.fs.onOperation = ({ path }) => {
         if (path.endsWith('next.tmp')) throw Object.assign(new Error('ENOSPC'), { code: 'ENOSPC', errno: -28 })
       }
-      const passed = walError(wal.truncateAfter(3), 'WAL_INDEX_OUT_OF_RANGE')
-      await until(() => wal.status === 'paused')
-      await wal.truncateBefore(7)
-      await passed
+      await walError(wal.truncateAfter(3), 'WAL_NO_SPACE')
       fixture.fs.onOperation = undefined
       await wal.drained()
       expect([wal.status, await wal.append('9')]).toEqual(['open', 9])

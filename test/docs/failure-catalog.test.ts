@@ -10,18 +10,19 @@ function parseTests(cell: string): { path: string; title: string }[] {
   })
 }
 
-function rowsOf(path: string): string[][] {
-  return readProjectFile(path)
+function rowsOf(page: string): string[][] {
+  return page
     .split('\n')
     .filter(line => line.startsWith('| ') && !line.startsWith('| Failure |'))
     .map(line => line.slice(2, -2).split(' | '))
 }
 
-const rows = rowsOf('test/failure-catalog.md')
+const rows = rowsOf(readProjectFile('test/failure-catalog.md'))
 
 it('names tests for every failure in durability.md', () => {
   const tested = new Set(rows.map(([failure]) => failure))
-  const documented = rowsOf('docs/reference/durability.md').map(([failure]) => failure)
+  const [, catalog] = readProjectFile('docs/reference/durability.md').split('## Failure catalog')
+  const documented = rowsOf(catalog!).map(([failure]) => failure)
   expect(documented).not.toEqual([])
   expect(documented.filter(failure => !tested.has(failure))).toEqual([])
 })

@@ -203,6 +203,12 @@ describe('a bad block in a log without keys', () => {
     expect(health(wal).ok).toBe(true)
   })
 
+  it('says what to run if it has failed the log', async () => {
+    const wal = await open(damage('In a sealed segment', 'clean').directory)
+    await expect(wal.truncateAfter(1000)).rejects.toMatchObject({ code: 'WAL_FAILED' })
+    expect(health(wal).reasons).toContainEqual(reasonFor(wal.directory))
+  })
+
   it('passes health() again once verify() finds the segment intact', async () => {
     const { directory } = damage('In a sealed segment', 'clean')
     const wal = await open(directory)

@@ -3,6 +3,7 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
 import type { Cursor, Wal } from '../../src/core/types.js'
 import { openJetStreamWal } from '../../src/jetstream/open.js'
+import { health } from '../../src/telemetry/health.js'
 import { range } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
 import { logStreamConfig, openWriter } from './helpers.js'
@@ -55,6 +56,14 @@ describe('a message that is missing on all replicas', () => {
     expect(getError).toMatchObject(lost)
     expect(consumed).toMatchObject({ code: 'WAL_CORRUPT', ...lost })
     expect(wal.stats().fallbackReads).toBe(0)
+  })
+
+  it('fails health() until a truncation removes the lost entries', async () => {
+    const wal = await openWithGap('unhealthy')
+    await walError(wal.get(8), 'WAL_CORRUPT')
+    expect(health(wal)).toMatchObject({ ok: false, reasons: [expect.stringMatching(/entries 7 to 9\. Call verify/)] })
+    await wal.truncateBefore(10)
+    expect(health(wal).ok).toBe(true)
   })
 
   it('is reported by verify(), and later entries stay readable and writable', async () => {

@@ -88,7 +88,7 @@ describe('stats().erasureLagMs', () => {
     const { fs, wal, open } = await withDeletion()
     await wal.backup('/online')
     await backupWal(directory, '/offline', { fileSystem: fs })
-    const crashed = fs.crash({ seed: 0 })
+    const crashed = fs.crashImage({ seed: 0 })
     for (const path of [directory, '/online', '/offline'])
       expect((await open({ directory: path }, crashed)).stats().erasureLagMs).toBe(1000)
   })

@@ -86,7 +86,7 @@ describe('a follower that reads a checksum mismatch', () => {
     const bytes = fs.contents(path)
     bytes[4096 + 90] = (bytes[4096 + 90] as number) ^ 1
     fs.place(path, bytes)
-    expect(await walError(replayAll(wal), 'WAL_CORRUPT')).toMatchObject({ segment: path, firstIndex: 1, lastIndex: 3 })
+    expect(await walError(replayAll(wal), 'WAL_CORRUPT')).toMatchObject({ segment: path, firstIndex: 2, lastIndex: 3 })
     expect(await walError(wal.get(1), 'WAL_CORRUPT')).toMatchObject({ segment: path, index: 1 })
     expect(wal.status).toBe('open')
   })

@@ -133,7 +133,8 @@ describe('replay({ keyPrefix })', () => {
 it('PrefixLookup asks for a scan if its segment leaves the log during the listing', async () => {
   const segment = { firstIndex: 1, lastIndex: 100 } as Segment
   const side = { state: { segments: [segment] }, getAll: async () => [], confirmStubs: async () => [] }
-  const keyIndex = { indexesByPrefix: async () => [] }
+  const emptyTable = { keys: () => ({ keys: [], next: undefined }) }
+  const keyIndex = { tableAtHand: () => emptyTable }
   const lookUp = () =>
     new PrefixLookup(side as never, keyIndex as never, Buffer.from('order-')).next({
       segment,
