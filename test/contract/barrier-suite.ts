@@ -4,7 +4,7 @@ import { lastValueFrom, Subject } from 'rxjs'
 import { describe, expect, test } from 'vitest'
 import type { Entry, Wal } from '../../src/core/types.js'
 import { appendTo } from '../../src/streams/rxjs/index.js'
-import { turns, until, walError } from '../helpers/waiting.js'
+import { turns, walError } from '../helpers/waiting.js'
 import { collectData, collectIndexes, fill, range, type SimulatedFixtureFactory, watermarks } from './fixture.js'
 
 /** Both leave a log whose next index is 3. */

@@ -464,8 +464,9 @@ class Runner {
     const number = this.#model.apply(change, done)
     this.#track(async () => {
       await done.catch(error => {
-        // Retention passed the index before the barrier ran. No change was recorded since.
-        if (change.kind === 'truncateAfter' && hasCode(error, 'WAL_INDEX_OUT_OF_RANGE')) {
+        // Retention passed the index before the barrier ran, or space ran out. No change was recorded since.
+        const isBarrier = change.kind === 'truncateAfter' || change.kind === 'reset'
+        if (isBarrier && hasCode(error, 'WAL_INDEX_OUT_OF_RANGE', 'WAL_NO_SPACE')) {
           this.#backend.record?.({ id, outcome: 'rejected' })
           oracle.withdraw(number)
         }
