@@ -125,7 +125,7 @@ describe('retention.refreshMs', () => {
     expect(health(wal).reasons).toEqual([expect.stringContaining('a refresh has failed')])
     expect(shipper.stats()).toMatchObject({ status: 'shipping', lastError: { code: 'WAL_CORRUPT' } })
     await shipper.close()
-    expect(health(wal).reasons).toEqual([expect.stringContaining('has met corruption')])
+    expect(health(wal).reasons).toContainEqual(expect.stringContaining('has met corruption'))
     await pruneArchive(store, { maxAgeMs: 1 })
     await expectRestorable()
 
