@@ -237,6 +237,20 @@ describe('a bad block in a log without keys', () => {
 })
 
 describe('corruption outside the commits', () => {
+  it('does not blame the log if only its backup is corrupt', async () => {
+    const directory = `${newDirectory()}/log`
+    const wal = await open(directory)
+    await wal.append('intact')
+    const { path } = (await wal.rotate())!
+    const copied = `${directory}-backup.tmp/${basename(path)}`
+    const onProgress = () => {
+      const bytes = readFileSync(copied)
+      if (bytes.includes('intact')) writeFileSync(copied, bytes.fill(0, bytes.indexOf('intact')))
+    }
+    await expect(wal.backup(`${directory}-backup`, { onProgress })).rejects.toMatchObject({ code: 'WAL_IO' })
+    expect(health(wal).ok).toBe(true)
+  })
+
   it('stops a shipper and a backup at a corrupt producer snapshot', async () => {
     const directory = `${newDirectory()}/log`
     const wal = await open(directory)
@@ -253,7 +267,7 @@ describe('corruption outside the commits', () => {
     expect(await outcomeOf(wal.backup(`${directory}-backup`))).toBe('fails')
   })
 
-  it('fails a backup and health() at a corrupt checkpoint, until the consumer seeks', async () => {
+  it('fails health() at a corrupt checkpoint, also in a backup, until the consumer seeks', async () => {
     const directory = `${newDirectory()}/log`
     const first = await open(directory)
     await first.consumer('view').checkpoint(await first.append('x'))
@@ -262,14 +276,12 @@ describe('corruption outside the commits', () => {
     writeFileSync(path, readFileSync(path).fill(7))
 
     const wal = await open(directory)
-    await expect(backupWal(directory, `${directory}-offline`)).rejects.toMatchObject({ kind: 'checkpoint' })
-    await expect(wal.backup(`${directory}-backup`)).rejects.toThrow('Call seek()')
-    expect(health(wal).ok).toBe(false)
+    await wal.backup(`${directory}-backup`)
+    expect([health(wal).ok, health(await open(`${directory}-backup`)).ok]).toEqual([false, false])
 
     const consumer = wal.consumer('view')
     consumer.seek(1)
     await consumer.close()
-    await wal.backup(`${directory}-backup`)
     expect(health(wal).ok).toBe(true)
   })
 })
