@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest'
+import { internalsOf } from '../../src/core/internals.js'
 import { followWal, openWal, text, type WalReader } from '../../src/index.js'
 import { walError } from '../helpers/waiting.js'
 import { fill, open, range } from './helpers.js'
@@ -75,4 +76,29 @@ describe('entryId()', () => {
     await walError(running, 'WAL_TRUNCATED')
     await wal.close()
   })
+})
+
+// Such a chunk would get the ids and the position of the entries that replaced it.
+it('a consumer does not deliver a chunk that is truncated on its way from the cursor', async () => {
+  const { wal } = await open()
+  await fill(wal, 3)
+
+  // The window is only a few microtasks long, so the cursor's answer waits for the truncation.
+  const { log } = internalsOf(wal)!
+  const openCursor = log.cursor.bind(log)
+  log.cursor = options => {
+    const cursor = openCursor(options)
+    const next = cursor.next.bind(cursor)
+    cursor.next = async () => {
+      const chunk = await next()
+      await wal.truncateAfter(1)
+      await wal.appendBatch(['new 2', 'new 3'])
+      return chunk
+    }
+    return cursor
+  }
+
+  const chunks = wal.consumer('view').chunks()
+  expect(await walError(chunks.next(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'after' })
+  await wal.close()
 })

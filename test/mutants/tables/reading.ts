@@ -2,6 +2,13 @@ import type { Mutant } from '../mutant.js'
 
 export const READING: readonly Mutant[] = [
   {
+    name: 'a chunk that was truncated on its way to a consumer is delivered',
+    file: 'src/consumers/reader.ts',
+    from: 'this.isStale || this.isLost) continue',
+    to: 'this.isStale) continue',
+    suites: ['test/consumers/entry-id.test.ts'],
+  },
+  {
     name: 'implausible sparse offsets are read',
     file: 'src/file-log/reading/offset-tables.ts',
     from: 'isPossible ? limit - offset : 0',
