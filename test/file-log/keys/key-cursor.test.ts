@@ -1,4 +1,4 @@
-// Orders of events that the contract suites do not reach. Each one is the only test of some guard in KeyCursor.
+// Orders of events that KeyCursor guards against, and that the key suites in test/contract do not reach.
 import { describe, expect, it } from 'vitest'
 import type { Cursor, Wal } from '../../../src/core/types.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
@@ -32,10 +32,25 @@ describe('a key cursor and head truncation', () => {
   })
 
   it.each([false, true])('fails if `from` is removed before its first read (reverse: %s)', async reverse => {
-    const wal = await openWith('aaaa')
+    // The key table of the removed entries is deleted with their segment.
+    const wal = await openWith('aa')
+    await wal.rotate()
+    await appendKeys(wal, 'aa')
+
     const replay = wal.replay({ key: 'a', from: 1, reverse })
     await wal.truncateBefore(3)
     expect(await walError(replay.toArray(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
+  })
+
+  it('finds a version below fromVersion in the key index once the key has restarted', async () => {
+    const wal = await openWith('aaab')
+    const tail = wal.tail({ key: 'a', fromVersion: 3, to: 5 })
+    await tail.next()
+    await wal.truncateBefore(4)
+    await appendKeys(wal, 'ab')
+    // This makes the cursor drop what the feed gave it.
+    await wal.truncateAfter(5)
+    expect(await tail.toArray()).toMatchObject([{ index: 5, version: 1 }])
   })
 
   it('fails if the version that it was waiting for is removed unread', async () => {
@@ -61,6 +76,13 @@ describe('a key cursor and deletions', () => {
     await wal.appendBatch(['x', 'y', 'z'], { key: 'a', deletes: 'key' })
     await wal.append('wanted', { key: 'a' })
     expect((await next).value).toMatchObject({ version: 4 })
+  })
+
+  it('does not extend a replay with fromVersion to a later snapshot', async () => {
+    const wal = await openWith('aa')
+    const replay = wal.replay({ key: 'a', fromVersion: 3 })
+    await wal.append('snapshot', { key: 'a', deletes: 'earlier' })
+    expect(await indexesOf(replay)).toEqual([])
   })
 
   it('looks for a deletion before each chunk if the log has grown', async () => {
@@ -107,10 +129,10 @@ describe('a key tail and the feed', () => {
     // The feed takes many chunks to read these entries, and the new tail finds the last one in the key index first.
     for (let i = 0; i < 20; i++) wal.submit('x'.repeat(100_000))
     const index = await wal.append('a', { key: 'a' })
-    const indexes = indexesOf(wal.tail({ key: 'a', to: index + 1 }))
+    const tail = wal.tail({ key: 'a', from: index, to: index + 1 })
     await appendKeys(wal, 'a')
 
-    expect(await indexes).toEqual([index, index + 1])
+    expect(await indexesOf(tail)).toEqual([index, index + 1])
     await startsFeed.return?.()
   })
 

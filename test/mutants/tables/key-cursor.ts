@@ -63,7 +63,7 @@ export const KEY_CURSOR: readonly Mutant[] = [
     file: CURSOR,
     from: 'const fromVersion = hasStarted ? 0 : startVersion',
     to: 'const fromVersion = startVersion',
-    ...READS,
+    suites: EDGE_CASES,
   },
   {
     name: 'a key cursor skips the entry between two pages',
@@ -192,11 +192,11 @@ export const KEY_CURSOR: readonly Mutant[] = [
     suites: EDGE_CASES,
   },
   {
-    name: 'a reader with fromVersion skips deleted versions',
+    name: 'a deletion moves the range of a reader with fromVersion',
     file: CURSOR,
     from: 'fromVersion !== undefined || this.#isResuming',
     to: 'this.#isResuming',
-    ...DELETIONS,
+    suites: EDGE_CASES,
   },
   {
     name: 'a resuming key tail skips deleted versions',
