@@ -30,10 +30,13 @@ from_debian() {
 # Usage: from_debian_13 DIRECTORY ARCHITECTURE PACKAGE. Includes the dependencies, and runs no install scripts.
 from_debian_13() {
   command -v mmdebstrap >/dev/null ||
-    DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends mmdebstrap
+    DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends \
+      mmdebstrap debian-archive-keyring
+
+  # Ubuntu has no Debian mirror in its sources, so mmdebstrap uses its default there.
   local mirror
-  mirror=$(apt-get indextargets --format '$(REPO_URI)' | grep '/debian/$' | sed -n 1p)
-  mmdebstrap --quiet --variant=extract --arch="$2" --include="$3" trixie "$1" "$mirror"
+  mirror=$(apt-get indextargets --format '$(REPO_URI)' | sed -n '/\/debian\/$/p' | sed -n 1p)
+  mmdebstrap --quiet --variant=extract --arch="$2" --include="$3" trixie "$1" ${mirror:+"$mirror"}
 }
 
 # Usage: with_qemu DEBIAN_ARCHITECTURE GNU_TRIPLET NODE_PACKAGE
@@ -76,8 +79,7 @@ for name in "$@"; do
   at=$project/build/tools/platforms/$name
   [ -f "$at/installed" ] && continue
 
-  # A fresh machine has no package lists. Another installer may be holding their lock.
-  [ -n "$(apt-get indextargets --format '$(REPO_URI)')" ] || apt-get update -qq
+  apt-get update -qq
   rm -rf "$at"
   mkdir -p "$at"
   "install_$name"

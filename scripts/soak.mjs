@@ -46,6 +46,7 @@ const STEPS = {
   tests: () => rotate(soakTestFiles()).map(path => `WALRUS_SOAK=1 npx vitest run ${path}`),
   // .ci/run covers the oldest and the newest version.
   versions: () => ['node22', 'node24'].map(name => `node test/matrix/runtimes.mjs --suites ${name}`),
+  platforms: () => [runAs('arm64', 'tour.mjs'), runAs('armv7', 'tour.mjs'), runAs('s390x', 'big-endian.mjs')],
 }
 
 const names = positionals.length > 0 ? positionals : Object.keys(STEPS)
@@ -117,6 +118,11 @@ function printSummary() {
   const [passed, failed] = [count(jobs, 'passed'), count(jobs, 'failed')]
   console.log(`soak with seed ${firstSeed}: ${passed} jobs passed, ${failed} failed`)
   process.exitCode = failed === 0 && passed > 0 && !interrupt.signal.aborted ? 0 : 1
+}
+
+/** Installs the platform if necessary, and runs a program of test/platforms on it. */
+function runAs(name, program) {
+  return `bash scripts/install-platforms.sh ${name} && bash test/platforms/node.sh ${name} test/platforms/${program}`
 }
 
 /** Returns the test files that do more with WALRUS_SOAK=1. */

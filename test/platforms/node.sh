@@ -11,7 +11,7 @@ name=$1
 shift
 at=$(realpath -m "$here/../../build/tools/platforms/$name")
 
-if [ "$name" != macos ] && [ ! -d "$at/node" ]; then
+if [ "$name" != macos ] && [ ! -e "$at/node/bin" ]; then
   echo "$name is not installed. Run as root: bash scripts/install-platforms.sh $name" >&2
   exit 1
 fi
