@@ -1,4 +1,3 @@
-import { resolve } from 'node:path'
 import { assertLittleEndian } from '../codec/byte-order.js'
 import { createFormat } from '../codec/create-format.js'
 import { encodeManifest, MANIFEST_MAGIC, type Manifest } from '../codec/metadata/manifest.js'
@@ -7,6 +6,7 @@ import { readCheckpoint } from '../consumers/checkpoint-file.js'
 import { defaultLogger } from '../core/logger.js'
 import type { WalOptions } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, invalidOption, rules } from '../core/validate.js'
+import { absolutePath } from '../file-system/absolute-path.js'
 import { withAccessOf } from '../file-system/file-mode.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
@@ -75,7 +75,7 @@ export async function trimWal(directory: string, options: TrimOptions): Promise<
   assertLittleEndian()
   if ((options?.before === undefined) === (options?.keepBytes === undefined))
     throw invalidOption('trimWal() requires exactly one of the options before and keepBytes')
-  const path = resolve(directory)
+  const path = absolutePath(directory, options.fileSystem)
   const base = (options.fileSystem as FileSystem | undefined) ?? nodeFileSystem
   const fs = await withAccessOf(base, `${path}/${MANIFEST_NAME}`)
   await assertIsLog(fs, path)

@@ -1,3 +1,4 @@
+import { platformRules } from '../file-system/platform.js'
 import { type ForwardOptions, forwardToHttp } from '../http/forward.js'
 import { type AppendableWal, type Logger, openWal, text, type Wal } from '../index.js'
 import { shareWal } from '../shared/index.js'
@@ -90,7 +91,7 @@ export class Spool {
       retention: { maxBytes, whenFull: 'drop-oldest', deleteConsumed: true, holdForConsumers: [CONSUMER] } as const,
       logger: this.#createLogger(),
     }
-    if (process.platform !== 'win32') {
+    if (platformRules().hasSocketFiles) {
       const onOwner = (owned: Wal<string>, signal: AbortSignal) => this.#forward(owned, signal)
       return shareWal(directory, { ...options, onOwner })
     }

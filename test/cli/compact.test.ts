@@ -3,6 +3,7 @@ import { expect, it } from 'vitest'
 import { inspectWal, repairWal } from '../../src/admin/index.js'
 import type { WalOptions } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
+import { IS_WINDOWS } from '../helpers/platform.js'
 import { indexes, useWorkingDirectory, walrus } from './in-process.js'
 
 useWorkingDirectory()
@@ -42,7 +43,9 @@ it.each(['compact log', 'delete-key log kept --yes', 'consumers reset log mailer
     await wal.close()
     expect((await walrus(line)).status).toBe(0)
     const files = readdirSync('log', { recursive: true }).map(name => statSync(`log/${name}`))
-    expect(new Set(files.filter(file => file.isFile()).map(({ mode }) => mode & 0o777))).toEqual(new Set([0o640]))
+    // Windows has no modes.
+    if (!IS_WINDOWS)
+      expect(new Set(files.filter(file => file.isFile()).map(({ mode }) => mode & 0o777))).toEqual(new Set([0o640]))
   },
 )
 

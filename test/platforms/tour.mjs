@@ -492,5 +492,7 @@ for (const [name, step] of chosen) {
   console.log(failure === undefined ? `ok   ${name}` : `FAIL ${name}: ${failure}`)
   if (failure !== undefined) failed++
 }
-console.log(`${process.platform} ${process.arch} ${process.version}: ${chosen.length - failed} passed, ${failed} failed`)
+console.log(
+  `${process.platform} ${process.arch} ${process.version}: ${chosen.length - failed} passed, ${failed} failed`,
+)
 process.exit(failed === 0 && chosen.length > 0 ? 0 : 1)

@@ -1,7 +1,7 @@
 import nodePath, { type PlatformPath } from 'node:path'
 
 /**
- * The simulated disk has one root and forward slashes on every system. On Windows, openWal('/log') resolves its path to
+ * The simulated disk has one root and forward slashes on every system. On Windows, path.resolve('/log') gives
  * `C:\log`, or to `\\server\share\log` if the working directory is on a share. Both are `/log` here.
  */
 export function toSimulatedPath(path: string, { sep, parse }: PlatformPath = nodePath): string {
