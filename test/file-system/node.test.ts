@@ -4,11 +4,18 @@ import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { nodeFileSystem as fs } from '../../src/file-system/node.js'
-import { canLinkFiles, IS_LINUX, IS_WINDOWS, linkDirectory, posixError } from '../helpers/platform.js'
+import {
+  canLinkDirectories,
+  canLinkFiles,
+  IS_LINUX,
+  IS_WINDOWS,
+  linkDirectory,
+  posixError,
+} from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { fileSystemConformance } from './conformance.js'
 
-fileSystemConformance('nodeFileSystem', { direct: IS_LINUX }, async () => {
+fileSystemConformance('nodeFileSystem', { direct: IS_LINUX, links: canLinkDirectories() }, async () => {
   const directory = tempDirectory('fs')
   return {
     fs,

@@ -1,4 +1,4 @@
-import { rmSync, symlinkSync } from 'node:fs'
+import { lstatSync, rmSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'vitest'
 import { tempDirectory } from './temp-directory.js'
@@ -18,13 +18,23 @@ export function linkDirectory(target: string, path: string): void {
   symlinkSync(target, path, 'junction')
 }
 
-/** On Windows, a symbolic link to a file needs a privilege or Developer Mode. */
+/** Wine 10 has no junctions. */
+export function canLinkDirectories(): boolean {
+  return canLink('junction')
+}
+
+/** On Windows, a symbolic link to a file needs a privilege or Developer Mode. Wine 10 reports success and creates none. */
 export function canLinkFiles(): boolean {
+  return canLink('file')
+}
+
+function canLink(type: 'file' | 'junction'): boolean {
   if (!IS_WINDOWS) return true
   const directory = tempDirectory('link')
+  const link = join(directory, 'link')
   try {
-    symlinkSync('target', join(directory, 'link'), 'file')
-    return true
+    symlinkSync(join(directory, 'target'), link, type)
+    return lstatSync(link).isSymbolicLink()
   } catch {
     return false
   } finally {

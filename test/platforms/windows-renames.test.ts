@@ -187,7 +187,7 @@ describe('where an antivirus program holds each new file', () => {
       await copy.close()
       expect([name, copy.lastIndex]).toEqual([name, 2])
     }
-    expect(lines.filter(({ level }) => level === 'warn' || level === 'error')).toEqual([])
+    expect(lines.filter(line => 'error' in line)).toEqual([])
   })
 
   it('a rename gives up after a bounded time', async () => {

@@ -1,4 +1,4 @@
-import { cp, link, readFile, rm, stat, writeFile } from 'node:fs/promises'
+import { cp, link, readFile, rm, stat, symlink, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { setTimeout as pause } from 'node:timers/promises'
 import { afterEach, describe, expect, it, onTestFinished } from 'vitest'
@@ -13,7 +13,6 @@ import { systemClock } from '../../../src/util/clock.js'
 import { expectToolsAgreeAfterEach } from '../../helpers/agreement.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { closeAfterEach, openBytes } from '../../helpers/open-log.js'
-import { linkDirectory } from '../../helpers/platform.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { until } from '../../helpers/waiting.js'
 
@@ -258,7 +257,7 @@ describe('isLocked()', () => {
     const text = owner({ ...location, inode: String((await stat(path)).ino) })
     for (const each of [path, copy]) await writeFile(each, text)
     await link(path, linked)
-    linkDirectory(dirname(path), `${linked}-way`)
+    await symlink(dirname(path), `${linked}-way`)
     expect(await Promise.all([path, copy, linked, `${linked}-way/lock`].map(isLocked))).toEqual([
       true,
       false,
