@@ -27,13 +27,21 @@ groups:
           summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} has stopped'
           runbook: 'docs/operations/runbook.md#a-consumer-has-stopped'
       - alert: WalrusConsumerRetrying
-        expr: 'walrus_consumer_state{state="retrying"} == 1'
+        expr: 'walrus_consumer_state{state="retrying"} == 1 unless ignoring (state) walrus_consumer_throttled == 1'
         for: 15m
         labels:
           severity: ticket
         annotations:
           summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} keeps retrying'
           runbook: 'docs/operations/runbook.md#a-consumer-has-stopped'
+      - alert: WalrusKeysRetrying
+        expr: 'walrus_consumer_retrying_keys > 0'
+        for: 30m
+        labels:
+          severity: ticket
+        annotations:
+          summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} has failing keys, which hold retention and erasure'
+          runbook: 'docs/operations/runbook.md#some-keys-keep-failing'
       - alert: WalrusConsumerStalled
         expr: 'walrus_consumer_stalled_seconds > 0'
         for: 5m

@@ -7,6 +7,24 @@ import { SeekDialog } from './seek-dialog.jsx'
 
 const TONES = { running: 'good', retrying: 'warn', stopped: 'bad', idle: '', unknown: '' }
 
+type Retries = NonNullable<NonNullable<ViewProps['state']['consumers']>[number]['retries']>
+
+/** For a consumer in another process, only the indexes are known. The linked entry shows its key. */
+function RetryingKeys({ name, retries }: { name: string; retries: Retries }) {
+  return (
+    <details data-testid={`retries-${name}`}>
+      <summary class="warn">
+        {formatCount(retries.length)} retrying {retries.length === 1 ? 'key' : 'keys'}
+      </summary>
+      {retries.map(({ index, key, error }) => (
+        <div key={index}>
+          <a href={entriesUrl({ index })}>{key ?? `Entry ${formatCount(index)}`}</a> <span class="dim">{error}</span>
+        </div>
+      ))}
+    </details>
+  )
+}
+
 export function Consumers({ state, samples }: ViewProps) {
   const { consumers = [], allowChanges } = state
   const [seekName, setSeekName] = useState<string>()
@@ -28,7 +46,7 @@ export function Consumers({ state, samples }: ViewProps) {
             </tr>
           </thead>
           <tbody>
-            {consumers.map(({ name, failedIndex, stalledMs, since, ...consumer }) => (
+            {consumers.map(({ name, failedIndex, stalledMs, since, retries, ...consumer }) => (
               <tr key={name}>
                 <th scope="row">{name}</th>
                 <td>
@@ -36,6 +54,8 @@ export function Consumers({ state, samples }: ViewProps) {
                     {consumer.state}
                   </span>
                   {stalledMs !== undefined && <div class="warn">stalled for {formatDuration(stalledMs / 1000)}</div>}
+                  {consumer.throttled && <div class="dim">throttled by its sink</div>}
+                  {consumer.pausedBy !== undefined && <div class="bad">paused at its limit of {consumer.pausedBy}</div>}
                 </td>
                 <td class="numeric">{formatCount(consumer.checkpointIndex)}</td>
                 <td class="numeric">{formatCount(consumer.lagEntries)}</td>
@@ -46,6 +66,7 @@ export function Consumers({ state, samples }: ViewProps) {
                     <a href={entriesUrl({ index: failedIndex })}>Entry {formatCount(failedIndex)}</a>
                   )}
                   {since !== undefined && <span class="dim"> since {formatTime(since)}</span>}
+                  {retries !== undefined && <RetryingKeys name={name} retries={retries} />}
                 </td>
                 {allowChanges && (
                   <td class="numeric">

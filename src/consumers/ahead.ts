@@ -24,6 +24,11 @@ export function validAhead(value: unknown, index: number): Ahead | undefined {
   return areHeadsInRange && areHeadsDistinct && ahead.heads.includes(index + 1) ? ahead : undefined
 }
 
+/** Returns `position` with another hint, or without one. */
+export function withAhead({ index, epochCounter, epochId }: Position, ahead: Ahead | undefined): Position {
+  return { index, epochCounter, epochId, ...(ahead && { ahead }) }
+}
+
 /**
  * Limits a hint to the entries up to `index` that the log still has as the hint's writer saw them. Returns `ahead`
  * itself if that is all of them, and undefined if no head is left.

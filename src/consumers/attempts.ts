@@ -75,7 +75,7 @@ export class Attempts<T> {
       result = { error }
     }
 
-    if (result === 'done') return this.#settle('done')
+    if (result === 'done') return this.#settle('done', { hasSucceeded: true })
     if (result === 'abandoned' || !control.mayDeliver(context)) return 'abandoned'
     return this.#follow(this.#scope.policy.apply(this.#countFailure(result)))
   }
@@ -121,10 +121,10 @@ export class Attempts<T> {
     return { backoff: control.wait(delayMs) }
   }
 
-  #settle(outcome: Extract<Outcome, string>): Outcome {
+  #settle(outcome: Extract<Outcome, string>, how?: { hasSucceeded: boolean }): Outcome {
     const { state, control } = this.#scope
     // After a seek(), the index may belong to the work of a later read.
-    if (!control.isAbandoned(this.#work.context)) state.delivery.endRetry(this.#index)
+    if (!control.isAbandoned(this.#work.context)) state.delivery.endRetry(this.#index, how)
     return outcome
   }
 }

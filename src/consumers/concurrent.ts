@@ -141,7 +141,10 @@ export class ConcurrentDelivery<T> {
 
   #advance({ scanned, heads, retrying }: Progress): void {
     const { control } = this.#scope
-    if (heads.length === 0) return control.advance(scanned, this.#context)
+    if (heads.length === 0) {
+      control.advance(scanned, this.#context)
+      return
+    }
 
     const oldest = heads.reduce((a, b) => Math.min(a, b))
     const position = positionAt(oldest - 1, this.#epochs)

@@ -36,7 +36,7 @@ export class DeliveryStatus {
   #hasIndependentKeys = false
   #successes = 0
   #failuresInRow = 0
-  /** Whether a call of this run has succeeded after a failure. */
+  /** Whether the retry of a failed call has succeeded in this run. */
   #hasRecovered = false
 
   get hasIndependentKeys(): boolean {
@@ -65,7 +65,6 @@ export class DeliveryStatus {
 
   recordSuccess(): void {
     this.#successes++
-    if (this.#failuresInRow > 0) this.#hasRecovered = true
     this.#failuresInRow = 0
   }
 
@@ -79,8 +78,9 @@ export class DeliveryStatus {
     this.#retrying.set(report.index, { report: { ...report, since }, reason, successesBefore })
   }
 
-  endRetry(index: number): void {
-    this.#retrying.delete(index)
+  endRetry(index: number, { hasSucceeded = false } = {}): void {
+    const wasRetrying = this.#retrying.delete(index)
+    if (wasRetrying && hasSucceeded) this.#hasRecovered = true
   }
 
   /** Called by seek(), which gives up the entries that have been read. */

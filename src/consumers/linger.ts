@@ -48,12 +48,15 @@ export class Linger<T> {
     if (lastIndex >= this.#scope.state.log.committedIndex) this.#waitingBytes = 0
   }
 
-  /** A full log counts too, because it may be waiting for this consumer to free space. */
   get #isFull(): boolean {
-    const { log } = this.#scope.state
+    const { log, maxLogBytes } = this.#scope.state
     const { chunkMaxEntries = Infinity, chunkMaxBytes = sizes.chunkBytes } = this.#scope.options
     const isChunkFull = this.#waitingBytes >= chunkMaxBytes || log.committedIndex - this.#readIndex >= chunkMaxEntries
-    return isChunkFull || log.status === 'paused'
+
+    // A paused log may be waiting for this consumer to free space. One that drops its oldest entries never pauses, so
+    // the run must send them well before the log is full.
+    const needsSpace = this.#waitingBytes >= maxLogBytes / 4 || log.status === 'paused'
+    return isChunkFull || needsSpace
   }
 
   readonly #onCommit = ({ lastIndex, bytes }: WalEvents['commit'][0]): void => {

@@ -3,6 +3,7 @@ import type { WalError } from '../core/errors.js'
 import type { RepairedConsumer } from '../core/types.js'
 import { readFile, writeAndClose } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
+import { withAhead } from './ahead.js'
 import { foreignCheckpointError } from './checkpoint.js'
 import { listConsumers } from './checkpoint-directory.js'
 import { CheckpointFile, makeDirectory, readCheckpoint } from './checkpoint-file.js'
@@ -40,7 +41,7 @@ function planCheckpoint(name: string, { fs, directory, logId, epochs, lastIndex 
   if (found.kind !== 'ok') return unusable(name, found.kind === 'unusable' ? found.error : undefined)
   if (found.logId !== logId) return unusable(name, foreignCheckpointError(path))
   // The repair may remove entries that the hint lists, so the consumer repeats everything after its checkpoint.
-  const position = { ...found.position, ahead: undefined }
+  const position = withAhead(found.position, undefined)
   const { index: checkpointIndex } = position
   const loss = lossAt(position, epochs)
   if (loss !== undefined)

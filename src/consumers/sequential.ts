@@ -67,8 +67,9 @@ export class SequentialDelivery<T> {
     const { control } = this.#scope
     const size = countUnits(part.stored, context)
     const unprocessed = () => this.#unprocessed(part, context)
-    let provenSize: number | undefined
     let retries = 0
+    /** The last smaller call. */
+    let smaller: { size: number; hasSucceeded: boolean } | undefined
 
     const call = () => {
       const entries = decoded
@@ -85,16 +86,19 @@ export class SequentialDelivery<T> {
       const halvings = retries - FAILURES_BEFORE_SMALLER_CALL + 1
       const smallerSize = Math.max(1, Math.ceil(countUnits(unprocessed().stored, context) / 2 ** halvings))
       const [first] = splitAfter(unprocessed(), smallerSize, context)
-      if ((await this.#call(first, context)) !== 'done') return false
+      const hasSucceeded = (await this.#call(first, context)) === 'done'
 
-      provenSize = smallerSize
-      control.advance(positionAt(first.lastIndex, context.epochs), context)
-      return true
+      smaller = { size: smallerSize, hasSucceeded }
+      if (hasSucceeded) control.advance(positionAt(first.lastIndex, context.epochs), context)
+      return hasSucceeded
     }
 
     const outcome = await new Attempts(this.#scope, { context, unprocessed, call, trySmaller }).untilSettled()
-    if (outcome === 'split') this.#limit.failed(size, provenSize ?? Math.ceil(size / 2))
-    if (outcome === 'done') {
+    if (outcome === 'split') {
+      // Even a smaller call that failed helps, because the search for a bad entry can skip the sizes above it.
+      this.#limit.failed(size, smaller?.size ?? Math.ceil(size / 2))
+      if (smaller?.hasSucceeded) this.#limit.succeeded(smaller.size)
+    } else if (outcome === 'done') {
       this.#limit.succeeded(size)
       control.advance(positionAt(part.lastIndex, context.epochs), context)
     }

@@ -1,7 +1,8 @@
 import { inspectConsumers } from '../consumers/inspect.js'
+import { describeError } from '../core/errors.js'
 import { canAppend, internalsOf } from '../core/internals.js'
 import type { WriterInfo } from '../core/report-types.js'
-import type { ConsumerInfo, WalReader } from '../core/types.js'
+import type { ConsumerInfo, RetryingKey, WalReader } from '../core/types.js'
 import type { FileSystem } from '../file-system/types.js'
 import { inspectWriter } from '../segments/follower/writer-info.js'
 import { CONSUMERS_NAME } from '../segments/model/name.js'
@@ -70,12 +71,18 @@ export function externalConsumer(
   return consumer
 }
 
-/** Replaces the error with its message, because JSON.stringify() turns an Error into `{}`. */
+type WithErrorText<T> = Omit<T, 'error'> & { error?: string }
+
+/** Replaces the errors with their messages, because JSON.stringify() turns an Error into `{}`. */
 export function consumerView({
-  error,
+  retries,
   ...consumer
-}: InspectedConsumer): Omit<InspectedConsumer, 'error'> & { error?: string } {
-  return error === undefined ? consumer : { ...consumer, error: error instanceof Error ? error.message : String(error) }
+}: InspectedConsumer): WithErrorText<Omit<InspectedConsumer, 'retries'>> & { retries?: WithErrorText<RetryingKey>[] } {
+  return { ...withErrorText(consumer), ...(retries && { retries: retries.map(withErrorText) }) }
+}
+
+function withErrorText<T extends { error?: unknown }>({ error, ...rest }: T): WithErrorText<T> {
+  return error === undefined ? rest : { ...rest, error: describeError(error) }
 }
 
 export async function seekConsumer(reader: WalReader<unknown>, name: string, to: SeekTarget): Promise<void> {

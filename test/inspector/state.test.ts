@@ -137,3 +137,17 @@ it('changes the generation when another process truncates the tail', async () =>
   await wal.append('replacement')
   await expect.poll(external, POLL).not.toMatchObject({ generation })
 })
+
+it('lists the retrying keys of a consumer, with their errors in its own process', async () => {
+  const { wal, external } = await writerAndFollower()
+  await wal.append('hook', { key: 'acme' })
+  const hooks = wal.consumer('hooks', { from: 3 })
+  const error = new TypeError('fetch failed', { cause: new Error('connect ECONNREFUSED') })
+  void hooks.run(() => Promise.reject(error), { concurrency: 2, retry: { minDelayMs: 3_600_000 } })
+  await expect.poll(() => wal.consumers()[0]!.retryingKeys, POLL).toBe(1)
+  await hooks.checkpoint()
+
+  const retries = [{ index: 3, key: 'acme', error: 'fetch failed: connect ECONNREFUSED' }]
+  expect(await client(wal)()).toMatchObject({ consumers: [{ retryingKeys: 1, retries, error: retries[0]!.error }] })
+  expect(await external()).toMatchObject({ consumers: [{ retryingKeys: 1, retries: [{ index: 3 }] }] })
+})

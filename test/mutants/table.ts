@@ -5,6 +5,7 @@ import { CODEC } from './tables/codec.js'
 import { COMPACTION } from './tables/compaction.js'
 import { COMPRESSION } from './tables/compression.js'
 import { CONSUMERS } from './tables/consumers.js'
+import { DELIVERY } from './tables/delivery.js'
 import { FILE_SYSTEM } from './tables/file-system.js'
 import { INTEGRITY } from './tables/integrity.js'
 import { INVARIANTS } from './tables/invariants.js'
@@ -25,6 +26,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...COMPRESSION,
   ...COMPACTION,
   ...CONSUMERS,
+  ...DELIVERY,
   ...INTEGRITY,
   ...FILE_SYSTEM,
   ...INVARIANTS,

@@ -300,3 +300,23 @@ describe('a corrupt archive', () => {
     await expectSameLog(await fixture.restored({ salvage: true }), wal)
   })
 })
+
+it('restores what a concurrent run has finished beyond its checkpoint', async () => {
+  const { fixture, wal, shipper } = await shippedLog()
+  await wal.appendEntries(['down', 'up', 'down', 'up'].map(key => ({ key, data: 'hook' })))
+  const sent: number[] = []
+  const options = { concurrency: 4, retry: { minDelayMs: 3_600_000 } }
+  const hooks = wal.consumer('hooks')
+  void hooks.run(
+    ([entry]) => (entry!.key === 'up' ? sent.push(entry!.index) : Promise.reject(new Error('503'))),
+    options,
+  )
+  await expect.poll(() => sent).toEqual([2, 4])
+  await hooks.drain()
+  await shipEach(wal, shipper, 1)
+
+  await using resumed = (await fixture.restored()).consumer('hooks')
+  void resumed.run(([entry]) => sent.push(entry!.index), options)
+  await resumed.waitForCaughtUp()
+  expect(sent.toSorted()).toEqual([1, 2, 3, 4, 5])
+})

@@ -1,4 +1,5 @@
 import { context, type Link, type Span, SpanKind, SpanStatusCode, type Tracer, trace } from '@opentelemetry/api'
+import { describeError } from '../../core/errors.js'
 import type { ConsumerChunk, RunOptions, WalConsumer } from '../../core/types.js'
 import { withOverrides } from '../../util/overrides.js'
 import { parseTraceparent } from './traceparent.js'
@@ -49,7 +50,7 @@ export async function endSpanAfter<R>(span: Span, call: () => Promise<R>): Promi
     return await call()
   } catch (error) {
     span.recordException(error as Error)
-    span.setStatus({ code: SpanStatusCode.ERROR, message: error instanceof Error ? error.message : String(error) })
+    span.setStatus({ code: SpanStatusCode.ERROR, message: describeError(error) })
     throw error
   } finally {
     span.end()
