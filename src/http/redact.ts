@@ -18,9 +18,9 @@ export function redact(text: string, request: Request): string {
   const secrets = secretsOf(request)
   const isHidden = new Uint8Array(text.length)
 
-  for (let start = 0; start + RUN_LENGTH <= text.length; start++) {
-    const run = text.slice(start, start + RUN_LENGTH)
-    if (secrets.some(secret => secret.includes(run))) isHidden.fill(1, start, start + RUN_LENGTH)
+  const runs = new Set(secrets.flatMap(runsOf))
+  for (let start = 0; runs.size > 0 && start + RUN_LENGTH <= text.length; start++) {
+    if (runs.has(text.slice(start, start + RUN_LENGTH))) isHidden.fill(1, start, start + RUN_LENGTH)
   }
 
   // A short secret is removed only where it is a whole word.
@@ -31,11 +31,17 @@ export function redact(text: string, request: Request): string {
   }
 
   let result = ''
-  for (let i = 0; i < text.length; i++) {
-    if (!isHidden[i]) result += text[i]
-    else if (!isHidden[i - 1]) result += '[redacted]'
+  let shownFrom = 0
+  for (let start = isHidden.indexOf(1); start >= 0; start = isHidden.indexOf(1, shownFrom)) {
+    result += `${text.slice(shownFrom, start)}[redacted]`
+    const end = isHidden.indexOf(0, start)
+    shownFrom = end < 0 ? text.length : end
   }
-  return result
+  return result + text.slice(shownFrom)
+}
+
+function runsOf(secret: string): string[] {
+  return Array.from({ length: secret.length - RUN_LENGTH + 1 }, (_, start) => secret.slice(start, start + RUN_LENGTH))
 }
 
 /** An error from `check` may quote the response. It is changed in place, so that `onError` still sees its class. */

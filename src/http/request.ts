@@ -2,6 +2,7 @@ import http, { type IncomingMessage } from 'node:http'
 import https from 'node:https'
 import querystring from 'node:querystring'
 import { invalidOption, wrongType } from '../core/validate.js'
+import { onAbort } from '../util/abort.js'
 import { builtin, types } from '../util/builtins.js'
 
 /*
@@ -66,8 +67,10 @@ export async function post(
   const request = (url.protocol === 'https:' ? https : http).request(target, {
     method: 'POST',
     headers: { ...headers, ...(isCompressed && { 'content-encoding': 'gzip' }), 'content-length': content.length },
-    signal,
   })
+  // Concurrent requests can share one signal, and a listener for each would cause a MaxListenersExceededWarning.
+  const unsubscribe = onAbort(signal, () => request.destroy())
+  request.on('close', unsubscribe)
   if (!ref) request.on('socket', socket => socket.unref())
 
   return new Promise((resolve, reject) => {
@@ -85,7 +88,8 @@ export async function post(
     request.on('error', error => reject(networkError(url, error)))
     request.on('close', () => reject(networkError(url, new Error('The connection was closed during the request'))))
     request.write(content, error => {
-      isSent = !error
+      // Node.js 20 reports no error for a write that ended because the socket was destroyed.
+      isSent = !error && !request.socket?.destroyed
       resolveIfAnswered()
     })
     request.end()
