@@ -11,7 +11,7 @@ import { abortable } from '../util/abort.js'
 import { backoffDelay } from '../util/backoff.js'
 import { pauseOrAbort, systemClock } from '../util/clock.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
-import { clearInterval, monotonic, nextTurn, setInterval } from '../util/timers.js'
+import { monotonic, nextTurn } from '../util/timers.js'
 import { deferred } from '../util/waiters.js'
 import { CallClient } from './call-client.js'
 import { callSubjects, payloadLimit, TICK_MS } from './call-protocol.js'
@@ -43,7 +43,7 @@ export interface ServeJetStreamOptions<T = unknown, In = T, Functions = object>
 
 /** One host of a service on a JetStream log. `health()` accepts it. */
 export interface JetStreamService<Functions = unknown> extends Caller<Functions>, AsyncDisposable {
-  /** Whether this host is the log's writer and runs the calls. */
+  /** Whether this host is the log's writer and runs the calls. It is false while the host cannot confirm that. */
   readonly isOwner: boolean
   /**
    * Waits for the calls of this host. The owner first aborts the signal of `onOwner` and waits for it. Then it lets the
@@ -117,6 +117,7 @@ class Host implements JetStreamService {
   #server: CallServer | undefined
   /** Resolves when an owner is found, and at every tick, so that waiting calls check their deadlines. */
   #wakeUp = deferred<void>()
+  #cancelTick: (() => void) | undefined
   #hasFoundLog = false
   #failure: { error: unknown; reportedUntil: number } | undefined
   #isRefusingCalls = false
@@ -184,6 +185,13 @@ class Host implements JetStreamService {
     return undefined
   }
 
+  #tick(): void {
+    this.#cancelTick = systemClock.setTimer(() => this.#tick(), TICK_MS, { keepAlive: true })
+    this.#server?.tick()
+    this.#client?.tick()
+    this.#wakeCalls()
+  }
+
   #wakeCalls(): void {
     this.#wakeUp.resolve()
     this.#wakeUp = deferred()
@@ -201,11 +209,7 @@ class Host implements JetStreamService {
     const silenceMs = Math.min(Math.max(SILENCE_MS, this.#options.reconnectGraceMs ?? 0), this.#timeoutMs + 4 * TICK_MS)
     const client = new CallClient(session, silenceMs, () => this.#wakeCalls())
     this.#client = client
-    const ticker = setInterval(() => {
-      this.#server?.tick()
-      client.tick()
-      this.#wakeCalls()
-    }, TICK_MS)
+    this.#tick()
 
     try {
       for (let failures = 0; !signal.aborted && !this.#connection.isClosed(); ) {
@@ -222,7 +226,7 @@ class Host implements JetStreamService {
       // After the connection has closed, the ticks still end the calls that were in progress.
       await Promise.allSettled(this.#calls)
     } finally {
-      clearInterval(ticker)
+      this.#cancelTick?.()
       session.close()
     }
   }

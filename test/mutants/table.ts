@@ -1,6 +1,7 @@
 import type { Mutant } from './mutant.js'
 import { AGGREGATES } from './tables/aggregates.js'
 import { CACHES } from './tables/caches.js'
+import { CALLS } from './tables/calls.js'
 import { CODEC } from './tables/codec.js'
 import { COMPACTION } from './tables/compaction.js'
 import { COMPRESSION } from './tables/compression.js'
@@ -22,6 +23,7 @@ import { WRITING } from './tables/writing.js'
 export const MUTANTS: readonly Mutant[] = [
   ...AGGREGATES,
   ...CACHES,
+  ...CALLS,
   ...CODEC,
   ...COMPRESSION,
   ...COMPACTION,

@@ -1,0 +1,47 @@
+import type { Mutant } from '../mutant.js'
+
+const SHARED = ['test/shared/serve.test.ts']
+const JETSTREAM = ['test/jetstream/serve.test.ts']
+
+export const CALLS: readonly Mutant[] = [
+  {
+    name: 'inherited names count as functions of serve',
+    file: 'src/calls/call-runner.ts',
+    from: '!Object.hasOwn(this.#functions, name)',
+    to: '!(name in this.#functions)',
+    suites: SHARED,
+    tests: 'inherited names',
+  },
+  {
+    name: 'a call is sent again after the owner has crashed',
+    file: 'src/shared/calls.ts',
+    from: 'call.isAppend || call.isFunction',
+    to: 'call.isAppend',
+    suites: SHARED,
+    tests: 'after a crash',
+  },
+  {
+    name: 'a shared log closes while functions are running',
+    file: 'src/shared/owner.ts',
+    from: '      await this.#runner?.stop(this.#options.timeoutMs)\n',
+    to: '',
+    suites: SHARED,
+    tests: 'clean handovers|outlasts close',
+  },
+  {
+    name: 'an unconfirmed JetStream writer runs calls',
+    file: 'src/jetstream/call-server.ts',
+    from: ' && internalsOf(owned)!.log.problem === undefined',
+    to: '',
+    suites: JETSTREAM,
+    tests: 'replaced writer',
+  },
+  {
+    name: 'a call is sent again after its reply was lost',
+    file: 'src/jetstream/call-client.ts',
+    from: "call.reject(new WalError('WAL_OUTCOME_UNKNOWN', message))",
+    to: 'call.resolve(undefined)',
+    suites: JETSTREAM,
+    tests: 'reply is lost',
+  },
+]
