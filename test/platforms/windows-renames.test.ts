@@ -125,17 +125,20 @@ describe('where an open file cannot be replaced', () => {
     expect((await wal.get(2)).data).toBe('kept')
   })
 
-  it('an idle follower closes its segments by itself', async () => {
+  it('an idle follower closes its segments and key tables by itself', async () => {
     const disk = new SimulatedFileSystem()
     const wal = await openWal('/log', { encoding, fileSystem: disk })
     await wal.append('entry', { key: 'ann' })
+    await wal.version('ann')
+    await wal.rotate()
     await wal.close()
+    expect(await disk.list('/log')).toContainEqual(expect.stringMatching(/\.keys$/))
     const clock = new ManualClock()
     const { wal: follower } = await follow('/log', { encoding, fileSystem: withWindowsRules(disk) }, clock)
     track(follower)
     await follower.replay().next()
     await follower.replay({ key: 'ann' }).next()
-    expect(disk.openFiles).toBe(1)
+    expect(disk.openFiles).toBeGreaterThan(0)
 
     clock.advance(1000)
     await until(() => disk.openFiles === 0)

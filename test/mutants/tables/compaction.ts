@@ -18,7 +18,7 @@ export const COMPACTION: readonly Mutant[] = [
   {
     name: 'compaction ignores a replaced source file',
     file: REWRITER,
-    from: 'current?.device !== open.device || current.inode !== open.inode',
+    from: 'current?.device !== source.device || current.inode !== source.inode',
     to: 'false',
     suites: FAULTS,
   },
