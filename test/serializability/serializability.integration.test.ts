@@ -5,6 +5,8 @@ import { IS_SOAK } from '../helpers/tier.js'
 import { check, MODES, type Operation, recordHistory } from './history.js'
 
 const seconds = Number(process.env['HISTORY_SECONDS'] ?? (IS_SOAK ? 120 : 3))
+/** A history is held in memory, so a long run is a series of shorter ones. */
+const rounds = Math.ceil(seconds / 120)
 
 /** What kills, pauses, closing and the workers' own abort signals may cause. A busy key causes nothing. */
 const EXPECTED_ERRORS = ['WAL_OUTCOME_UNKNOWN', 'WAL_TIMEOUT', 'WAL_CLOSED', 'TimeoutError']
@@ -15,8 +17,8 @@ beforeAll(assertBuildIsFresh)
 describe.each(MODES)('%s', mode => {
   const isJetStream = mode === 'call() over JetStream'
 
-  it.runIf(IS_SOAK || !isJetStream)('is strictly serializable while processes are killed and paused', async () => {
-    const { history, errorCounts, faultCounts, crashes } = await recordHistory({ mode, seconds })
+  async function recordAndCheck() {
+    const { history, errorCounts, faultCounts, crashes } = await recordHistory({ mode, seconds: seconds / rounds })
     const verdict = check(history)
     const unknown = history.filter(({ isUnknown }) => isUnknown).length
     const summary = JSON.stringify({ mode, commands: history.length, unknown, faultCounts, errorCounts, verdict })
@@ -26,6 +28,10 @@ describe.each(MODES)('%s', mode => {
     expect(crashes).toEqual([])
     const expectedErrors = isJetStream ? EXPECTED_JETSTREAM_ERRORS : EXPECTED_ERRORS
     expect(Object.keys(errorCounts).filter(error => !expectedErrors.includes(error))).toEqual([])
+  }
+
+  it.runIf(IS_SOAK || !isJetStream)('is strictly serializable while processes are killed and paused', async () => {
+    for (let round = 0; round < rounds; round++) await recordAndCheck()
   })
 })
 
