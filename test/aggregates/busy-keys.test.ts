@@ -180,6 +180,14 @@ describe('commands that depend on an uncommitted command', () => {
     expect(await take('a', 10)).toBe('sold out')
   })
 
+  test('wait for its stored entry if an upcast reads the metadata of that entry', async () => {
+    await using wal = await openMemoryWal({ encoding: json({ upcast: (_, { checksum }) => checksum }) })
+    const totals = aggregates(wal, sum)
+    const seen: number[] = []
+    await Promise.all(times(2, () => totals.update('a', total => [seen.push(total)])))
+    expect(seen).toEqual([0, (await wal.get(1)).checksum])
+  })
+
   test('do not report its state together with an older state of another key', async () => {
     const { wal, take, read } = await setup()
     wal.setDisk('held')

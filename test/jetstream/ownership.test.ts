@@ -82,11 +82,14 @@ it('does not answer from an uncommitted command whose acknowledgement arrives af
   const connection = intercept(withoutAnnouncements(nats.nc), (_, send) => send().finally(() => gate.pass()))
   const old = await openWriter(connection, name, { reconnectGraceMs: 300 })
   const counts = aggregates(old, { initial: () => 0, evolve: count => count + 1 })
+  await counts.update('k', () => ['first'])
   gate.isClosed = true
-  const stored = counts.update('k', () => ['a']).catch(() => undefined)
-  await eventually(() => old.lastIndex === 1 && gate.waiting)
+  const stored = counts.update('k', () => ['second']).catch(() => undefined)
+  const follower = await openFollower(nats.nc, name)
+  await follower.waitForCommit(2)
   await sleep(350)
-  await (await openWriter(nats.nc, name)).append('b', { key: 'k' })
+  await (await openWriter(nats.nc, name)).append('third', { key: 'k' })
+  expect(old.committedIndex).toBe(1)
 
   const answer = walError(
     command(old, ({ load }) => load(counts, 'k')),
