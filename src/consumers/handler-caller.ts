@@ -32,7 +32,7 @@ interface HandlerCallerConfig<T> extends Pick<RunControlConfig<T>, 'state' | 're
   onSuccess: () => void
 }
 
-/** Makes one handler call at a time for its caller, enforces `handlerTimeoutMs`, and classifies the result. */
+/** Calls the handler, enforces `handlerTimeoutMs`, and classifies the result. */
 export class HandlerCaller<T> {
   readonly #config: HandlerCallerConfig<T>
   #isInHandler = false

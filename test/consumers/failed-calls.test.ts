@@ -376,6 +376,17 @@ describe('truncateAfter()', () => {
     expect(deadLetter).not.toHaveBeenCalled()
   })
 
+  it('keeps a run whose slots are busy from starting the entries that it removes', async () => {
+    const wal = await filled(8)
+    const seen: number[] = []
+    const handler = async ([entry]: readonly Entry<string>[]) => {
+      seen.push(entry!.index)
+      if (entry!.index === 1) await wal.truncateAfter(1)
+    }
+    await walError(wal.consumer('view').run(handler, { concurrency: 1 }), 'WAL_TRUNCATED')
+    expect(seen).toEqual([1])
+  })
+
   it('keeps a draining run from starting the queued entries that it removes', async () => {
     const wal = await filled(3)
     const consumer = wal.consumer('view')
