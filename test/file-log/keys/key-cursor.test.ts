@@ -85,6 +85,17 @@ describe('a key cursor and deletions', () => {
     expect(await indexesOf(replay)).toEqual([])
   })
 
+  it('fails at an erased entry whose deletion was truncated, unless it reads from the start', async () => {
+    const wal = await openWith('a')
+    await wal.append('snapshot', { key: 'a', deletes: 'earlier' })
+    await wal.deleteKey('a', 'deleted')
+    await wal.compact()
+    await wal.truncateAfter(2)
+
+    expect(await walError(wal.replay({ key: 'a' }).toArray(), 'WAL_TRUNCATED')).toMatchObject({ index: 2 })
+    expect(await indexesOf(wal.replay({ key: 'a', from: 'start' }))).toEqual([])
+  })
+
   it('looks for a deletion before each chunk if the log has grown', async () => {
     const wal = await openWith('aaaa')
     const replay = wal.replay({ key: 'a', chunkMaxEntries: 1 })

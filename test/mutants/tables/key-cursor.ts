@@ -238,7 +238,7 @@ export const KEY_CURSOR: readonly Mutant[] = [
     file: CURSOR,
     from: "if (from !== 'start' || leavesHole) {",
     to: 'if (false) {',
-    suites: ['test/file-log/compaction/erasure.test.ts'],
+    suites: EDGE_CASES,
   },
   {
     name: 'the key queue puts a new entry before its unread ones',
