@@ -2,7 +2,7 @@
 import { spawn } from 'node:child_process'
 import { createHmac } from 'node:crypto'
 import { once } from 'node:events'
-import { readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { transformSync } from 'rolldown/utils'
 import { expect, it, onTestFinished, vi } from 'vitest'
@@ -28,19 +28,25 @@ function writeProgram(source: string): string {
   return cwd
 }
 
-/** nginx with a rate limit and a body limit. While the file `signed-out` exists, it redirects to a page that answers 200. */
+/**
+ * nginx with a rate limit and a body limit. While the file `signed-out` exists, it redirects to a page that answers 200.
+ * While `throttled` exists, it has a rate limit that even the slowest machine exceeds.
+ */
 async function startNginx(base: string, port: number, upstream: string) {
   const paths = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi'].map(name => `${name}_temp_path ${base}/${name};`)
   const configuration = `daemon off; master_process off; pid ${base}/pid; events {}
     http {
       log_format statuses $status; access_log ${base}/statuses statuses; ${paths.join(' ')}
       limit_req_zone $server_port zone=ingest:1m rate=50r/s; limit_req_status 429;
+      limit_req_zone $throttled zone=strict:1m rate=1r/m;
       server {
         listen 127.0.0.1:${port};
         location = /sign-in { return 200 "Please sign in"; }
         location / {
           if (-f ${base}/signed-out) { return 302 /sign-in; }
-          client_max_body_size 300k; limit_req zone=ingest burst=3 nodelay; proxy_pass ${upstream};
+          set $throttled "";
+          if (-f ${base}/throttled) { set $throttled yes; }
+          client_max_body_size 300k; limit_req zone=strict; limit_req zone=ingest burst=3 nodelay; proxy_pass ${upstream};
         }
       }
     }`
@@ -82,7 +88,12 @@ it('delivers everything through nginx with limits, an outage, a sign-in redirect
   await until(() => statuses().filter(status => status === '302').length >= 4)
   expect(await redirected.kill()).toBe('SIGKILL')
   expect(sink.requests).toEqual([])
-  rmSync(join(cwd, 'signed-out'))
+  renameSync(join(cwd, 'signed-out'), join(cwd, 'throttled'))
+
+  const throttled = start()
+  await until(() => statuses().filter(status => status === '429').length >= 3)
+  expect(await throttled.kill()).toBe('SIGKILL')
+  rmSync(join(cwd, 'throttled'))
 
   // Killed after the sink has stored a request, and before the forwarder learns of it.
   for (const count of [500, 2000, 3500]) {

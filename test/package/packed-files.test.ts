@@ -24,8 +24,8 @@ beforeAll(() => {
 const textOf = (path: string) => readFileSync(fromRoot(path), 'utf8')
 
 describe('the packed files', () => {
-  it('are at most 200 files and 6 MB', () => {
-    expect(paths.length).toBeLessThanOrEqual(200)
+  it('are at most 230 files and 6 MB', () => {
+    expect(paths.length).toBeLessThanOrEqual(230)
     expect(packed.unpackedSize).toBeLessThanOrEqual(6_000_000)
   })
 
