@@ -20,7 +20,7 @@ const BUILT_IN_CLASSES = [TypeError, RangeError, SyntaxError]
 export function errorToWire(thrown: unknown, withCause = true): WireError {
   if (!isError(thrown) && !isPlainObject(thrown)) return { name: 'Error', message: messageOf(thrown) }
 
-  const { name = 'Error', message = '', cause } = thrown as Partial<Error>
+  const { name = 'Error', message = thrown, cause } = thrown as Partial<Error>
   const isKept = ([key, value]: [string, unknown]) => !NOT_PROPERTIES.includes(key) && jsonChange(value) === undefined
   return {
     name: messageOf(name),
