@@ -356,16 +356,6 @@ const openAppendClose = {
   },
 }
 
-export const categoryJob = {
-  name: 'key-prefix-indexed',
-  title: 'Replay a 1% category, per entry of the log',
-  unit: 'µs CPU',
-  contenders: {
-    ...keyPrefixScan({ isIndexed: false }),
-    'SQLite with an index': keyPrefixScan({ isIndexed: true }).SQLite,
-  },
-}
-
 export const commands = [
   {
     name: 'aggregates-20',
@@ -440,10 +430,19 @@ export const commands = [
   },
   {
     name: 'key-prefix-scan',
-    title: 'Replay a 1% key prefix, per entry of the log, against a table scan',
+    title: 'Read the 1% of entries that have a key prefix, against a table scan. Time divided by all entries',
     unit: 'µs CPU',
     target: 0.5,
     contenders: keyPrefixScan({ isIndexed: false }),
+  },
+  {
+    name: 'key-prefix-indexed',
+    title: 'The same, against SQLite with an index',
+    unit: 'µs CPU',
+    contenders: {
+      ...keyPrefixScan({ isIndexed: false }),
+      'SQLite with an index': keyPrefixScan({ isIndexed: true }).SQLite,
+    },
   },
   { name: 'many-logs', title: '100 logs appending at once', unit: 'µs CPU', target: 1.2, contenders: manyLogs },
   {

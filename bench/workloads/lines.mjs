@@ -178,9 +178,13 @@ function forwarderWorkload(pick, env = {}) {
   }
 }
 
+/** The rows of the README. */
+export const lineJobs = [
+  { name: 'lines-json', title: 'Import a file of NDJSON with `writable()`', target: 0.7, ...storeWorkload(importing) },
+  { name: 'export', title: 'Export as NDJSON with `readable()`', target: 3.5, ...storeWorkload(exporting) },
+]
+
 export const lines = [
-  { name: 'lines-json', title: 'Import a file of NDJSON', target: 0.7, ...storeWorkload(importing) },
-  { name: 'export', title: 'Export as NDJSON', target: 3.5, ...storeWorkload(exporting) },
   {
     name: 'forward-cpu',
     title: 'Forward lines to HTTP, CPU time',

@@ -10,8 +10,9 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { payloads, random, times } from '../lib/data.mjs'
 import { stores } from '../lib/stores.mjs'
-import { categoryJob, commandContender, histories } from './commands.mjs'
-import { httpJob } from './reasons.mjs'
+import { clusterJob } from './cluster.mjs'
+import { commandContender, histories } from './commands.mjs'
+import { lineJobs } from './lines.mjs'
 import { serviceJob } from './service.mjs'
 
 const COLD_START = fileURLToPath(new URL('../lib/cold-start.mjs', import.meta.url))
@@ -224,11 +225,10 @@ export const jobs = [
     warmUpMs: 2000,
     contenders: { 'walrus-wal': boundedBuffer('walrus-wal'), SQLite: boundedBuffer('SQLite') },
   },
-  { name: 'pipeline-json', title: 'Import: a pipeline into `writable()`', ...writeWorkload('json', pipe) },
+  ...lineJobs,
   { name: 'projection', title: 'Rebuild state from `replay()`', ...readWorkload('json', project) },
-  categoryJob,
   serviceJob,
-  httpJob,
+  clusterJob,
   {
     name: 'append-1-writer',
     title: 'A lone `append()`',
@@ -240,6 +240,7 @@ export const jobs = [
 ].map(inTwoProcesses)
 
 export const peers = [
+  { name: 'pipeline-json', title: 'Pipeline into `writable()`, objects', ...writeWorkload('json', pipe) },
   {
     name: 'commands-cached',
     title: '`update()`, against SQLite behind a cache',

@@ -108,14 +108,9 @@ async function appendBesideHashing(context) {
   }
 }
 
-export const httpJob = {
-  name: 'http-read-p99',
-  title: 'HTTP reads beside writes, 2 ms sync, p99',
-  ...httpWorkload('p99'),
-}
-
 export const reasons = [
   { name: 'http-read-p50', title: 'HTTP reads beside writes, 2 ms sync, median', ...httpWorkload('p50') },
+  { name: 'http-read-p99', title: 'HTTP reads beside writes, 2 ms sync, p99', ...httpWorkload('p99') },
   {
     name: 'syncs',
     title: '2,000 writes from 50 callers',
