@@ -40,6 +40,14 @@ test('reads only newer entries, and evicts the least recently used key', async (
   expect(evolve.mock.calls.map(([, , { key, version }]) => key + version)).toEqual(['a3', 'b1'])
 })
 
+test('does not return a cached state if another entry has reused its version', async () => {
+  const { wal, store } = await setup()
+  await store.update('a', () => [{ id: 'old' }])
+  await wal.truncateAfter(0)
+  await wal.append({ id: 'new' }, { key: 'a' })
+  expect(await store.load('a')).toEqual({ state: ' a1:new', version: 1 })
+})
+
 test('shares a commit between the updates of a key', async () => {
   const { wal, store } = await setup()
   const before = wal.stats().commits
