@@ -1,5 +1,5 @@
-import { lstatSync, rmSync, symlinkSync } from 'node:fs'
-import { join } from 'node:path'
+import { cpSync, lstatSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { basename, join } from 'node:path'
 import { expect } from 'vitest'
 import { tempDirectory } from './temp-directory.js'
 
@@ -11,6 +11,13 @@ export const HAS_SQLITE = process.versions.node.localeCompare('22.16', 'en', { n
 /** Matches an error with this code. Windows reports the same failures with other codes, so any code matches there. */
 export function posixError(code: string): { code: string } {
   return { code: IS_WINDOWS ? expect.any(String) : code }
+}
+
+/** Copies the files of an open log as a kill would leave them. On Windows, a held lock file cannot be read. */
+export function copyOpenLog(from: string, to: string): void {
+  const isUnreadable = (path: string) => IS_WINDOWS && basename(path) === 'lock'
+  cpSync(from, to, { recursive: true, filter: path => !isUnreadable(path) })
+  if (IS_WINDOWS) writeFileSync(join(to, 'lock'), '')
 }
 
 /** Creates a symbolic link to a directory. On Windows it is a junction, which needs no privilege. */

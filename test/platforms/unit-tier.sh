@@ -17,7 +17,7 @@ if [ "$name" = windows ]; then
   cmp --silent package-lock.json "$copy/package-lock.json" || rm -rf "$copy/node_modules"
   find "$copy" -mindepth 1 -maxdepth 1 ! -name node_modules -exec rm -rf {} +
   git ls-files -z --cached --others --exclude-standard | xargs -0 cp --parents -t "$copy"
-  cp -r dist "$copy"
+  cp -r --parents dist build/inspector-page.json "$copy"
   cd "$copy"
   [ -d node_modules ] || npm ci --silent --ignore-scripts --no-audit --os=win32 --cpu=x64
 fi

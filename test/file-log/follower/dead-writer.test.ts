@@ -1,4 +1,4 @@
-import { cp, link, readFile, rm, stat, symlink, writeFile } from 'node:fs/promises'
+import { link, readFile, rm, stat, symlink, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { setTimeout as pause } from 'node:timers/promises'
 import { afterEach, describe, expect, it, onTestFinished } from 'vitest'
@@ -13,6 +13,7 @@ import { systemClock } from '../../../src/util/clock.js'
 import { expectToolsAgreeAfterEach } from '../../helpers/agreement.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { closeAfterEach, openBytes } from '../../helpers/open-log.js'
+import { copyOpenLog, IS_WINDOWS } from '../../helpers/platform.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { until } from '../../helpers/waiting.js'
 
@@ -173,7 +174,7 @@ describe('a follower of a file copy of an open log', () => {
     const writer = track(await openBytes(join(base, 'log'), { sync: 'never' })) // No watermark updates.
     for (let count = 1; count <= 20; count++) await writer.append('written')
     const copy = join(base, 'copy')
-    await cp(writer.directory, copy, { recursive: true })
+    copyOpenLog(writer.directory, copy)
     const wal = track(await followWal(copy))
     // Without direct I/O, the entries are only counted.
     expect(wal.lastIndex + (wal.stats().unconfirmedEntries ?? 0)).toBe(20)
@@ -220,7 +221,8 @@ describe('isLocked()', () => {
   const isLocked = (path: string) => nodeFileSystem.isLocked!(path)
   const owner = (fields: object) => JSON.stringify({ pid: process.pid, host: 'elsewhere', startedAt: 1, ...fields })
 
-  it('never causes a concurrent lock attempt to fail', async () => {
+  // On Windows the record is in the owner file, which takeLock() writes.
+  it.skipIf(IS_WINDOWS)('never causes a concurrent lock attempt to fail', async () => {
     const path = await lockPath()
     await writeFile(path, owner({}))
     let isPolling = true

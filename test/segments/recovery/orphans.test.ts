@@ -1,7 +1,8 @@
-import { cpSync, existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { openLog } from '../../helpers/open-log.js'
+import { copyOpenLog } from '../../helpers/platform.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 
 let root: string
@@ -16,7 +17,7 @@ const inRoot = (...path: string[]) => join(root, ...path)
 async function killedLog(directory: string): Promise<void> {
   await using wal = await openLog(inRoot('living'))
   await wal.appendBatch(['one', 'two'])
-  cpSync(inRoot('living'), directory, { recursive: true })
+  copyOpenLog(inRoot('living'), directory)
 }
 
 describe('orphan files', () => {
@@ -25,7 +26,7 @@ describe('orphan files', () => {
     writeFileSync(inRoot('killed', 'next.tmp'), 'half a header')
     await using wal = await openLog(inRoot('killed'))
     expect((await wal.getRange(1, 2)).map(({ data }) => data)).toEqual(['one', 'two'])
-    expect(wal.recoveryReport.removedFiles).toContain(inRoot('killed', 'next.tmp'))
+    expect(wal.recoveryReport.removedFiles).toContain(`${inRoot('killed')}/next.tmp`)
     expect(existsSync(inRoot('killed', 'next.tmp'))).toBe(false)
   })
 

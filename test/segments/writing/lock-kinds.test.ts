@@ -2,6 +2,7 @@ import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { backupWal, inspectWal, repairWal, trimWal } from '../../../src/admin/index.js'
+import { DEFAULT_LOCK_KIND } from '../../../src/file-system/lock/record.js'
 import { nodeFileSystem } from '../../../src/file-system/node.js'
 import type { WalOptions } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
@@ -105,7 +106,7 @@ it('does not let forceUnlock override a held lock of the same kind', async () =>
 
 it("treats a custom lock of kind 'flock' like the default lock after a crash", async () => {
   const fs = new SimulatedFileSystem()
-  await (await openLog(fs, { lock: { kind: 'flock', acquire } })).append('one')
+  await (await openLog(fs, { lock: { kind: DEFAULT_LOCK_KIND, acquire } })).append('one')
   expect(track(await openLog(fs.kill())).lastIndex).toBe(1)
 })
 
