@@ -1,11 +1,12 @@
-import { spawn } from 'node:child_process'
+import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { chmodSync, chownSync, cpSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { chmodSync, chownSync, cpSync, mkdirSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { health } from '../../src/index.js'
 import { requireRoot } from '../helpers/machine.js'
+import { IS_LINUX } from '../helpers/platform.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { walError } from '../helpers/waiting.js'
 import { dataOf, sharedFixture } from './helpers.js'
@@ -80,7 +81,7 @@ it('serves the others and closes while a client is frozen', async () => {
   expect(await frozen.ask('append')).toBe('2')
 })
 
-it('shares a volume between containers of users in its group, and refuses other users', async () => {
+it.runIf(IS_LINUX)('shares a volume between containers of users in its group, and refuses other users', async () => {
   requireRoot('unshare', 'setpriv', 'mount')
   const { directory: volume } = sharedFixture()
   const root = dirname(volume)
@@ -122,5 +123,7 @@ it('shares a volume between containers of users in its group, and refuses other 
 
 /** T is stopped, and Z has exited. */
 function stateOf(pid: number): string {
-  return readFileSync(`/proc/${pid}/stat`, 'utf8').replace(/^.*\) /s, '')[0]!
+  // The model of macOS hides /proc from this process.
+  const stat = execFileSync('cat', [`/proc/${pid}/stat`], { encoding: 'utf8' })
+  return stat.replace(/^.*\) /s, '')[0]!
 }

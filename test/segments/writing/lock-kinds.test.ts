@@ -8,6 +8,7 @@ import type { WalOptions } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, type LogOptions, openLog } from '../../helpers/open-log.js'
+import { IS_WINDOWS } from '../../helpers/platform.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
 
@@ -99,6 +100,12 @@ it('admits at most one of two kinds that start concurrently', async () => {
   expect(results).toContainEqual({ status: 'rejected', reason: expect.objectContaining({ code: 'WAL_LOCKED' }) })
 })
 
+it('reports WAL_LOCKED if another writer creates the owner file first', async () => {
+  const fs = new SimulatedFileSystem()
+  fs.failNth(1, { error: 'EEXIST', filter: ({ kind, path }) => kind === 'create' && path.endsWith('lock-owner') })
+  await walError(openLog(fs, { lock: LOCKS.custom }), 'WAL_LOCKED')
+})
+
 it('does not let forceUnlock override a held lock of the same kind', async () => {
   await open()
   await walError(open({ forceUnlock: true }), 'WAL_LOCKED')
@@ -123,7 +130,8 @@ it.each(['file', 'directory'])('leaves the lock path to a custom lock that creat
   expect(readdirSync(directory).filter(name => name.startsWith('lock'))).toEqual([])
 })
 
-it('opens with a custom lock on a full disk, and still excludes the default lock', async () => {
+// On Windows the default lock uses the owner file too, so an empty one does not tell the kinds apart.
+it.skipIf(IS_WINDOWS)('opens with a custom lock on a full disk, and still excludes the default lock', async () => {
   const fs = new SimulatedFileSystem()
   await (await openLog(fs)).close()
   fs.capacityBytes = fs.usedBytes
