@@ -79,6 +79,15 @@ describe("input: 'lines'", () => {
     },
   )
 
+  test('resumes an import after a line that is nested too deeply for JSON.stringify()', async () => {
+    await using wal = await openMemoryWal({ encoding: showingBytes(json()) })
+    // A numeric property name keeps newer versions of V8 from using their iterative serializer.
+    const input = [`${'{"0":'.repeat(50_000)}1${'}'.repeat(50_000)}`, '{}']
+    for (const count of [1, 2])
+      await pipeline([asInput(input.slice(0, count))], wal.writable({ input: 'lines', producer: { id: 'p' } }))
+    expect(await stored(wal)).toEqual(input)
+  })
+
   test('keeps a log in the NDJSON format valid', async () => {
     const { wal, owned } = await openInRole('openWal()', { encoding: showingBytes(json()), format: 'ndjson' })
     await pipeline([asInput([...LINES, ' 7 '])], wal.writable({ input: 'lines' }))
