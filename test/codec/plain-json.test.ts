@@ -1,6 +1,7 @@
+import { runInNewContext } from 'node:vm'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { isPlainJson } from '../../src/codec/encodings/plain-json.js'
+import { compilePlainJson, isPlainJson } from '../../src/codec/encodings/plain-json.js'
 import { LineSplitter } from '../../src/streams/line-splitter.js'
 
 /** Whether JSON.parse() accepts the text as one line, without rounding a number. */
@@ -50,6 +51,9 @@ test('accepts no mutation of valid JSON that JSON.parse() rejects or rounds', ()
   expect(accepted).toBeGreaterThan(500)
 })
 
+const pattern = compilePlainJson()
+const HANG_TIMEOUT_MS = 60_000
+
 test.each([
   ['an open string', '["', 'a'],
   ['escapes', '["', '\\\\a'],
@@ -61,19 +65,11 @@ test.each([
   ['empty containers', '[', '{},[],'],
   ['open brackets', '', '['],
 ])('rejects unfinished text of %s in linear time', (_what, start, unit) => {
-  /** The CPU time for 256 KB in texts of the given length. The fastest round excludes compilation and other threads. */
-  function cost(length: number): number {
-    const text = `${start}${unit.repeat(length / unit.length)}!`
-    let fastest = Infinity
-    for (let round = 0; round < 5; round++) {
-      const before = process.cpuUsage()
-      for (let done = 0; done < 256_000; done += length) if (isPlainJson(text)) throw new Error(`Accepted ${text}`)
-      const { user, system } = process.cpuUsage(before)
-      fastest = Math.min(fastest, user + system)
-    }
-    return fastest
-  }
+  // Linear time is some milliseconds for each round. Quadratic time would be tens of billions of steps.
+  const text = `${start}${unit.repeat(1_000_000 / unit.length)}!`
+  const matchAll = () => Array.from({ length: 10 }, () => pattern.test(text))
 
-  // With quadratic time, the long texts would cost 256 times as much. The constant covers a coarse CPU clock.
-  expect(cost(64_000)).toBeLessThan(16 * cost(250) + 20_000)
+  // The timeout of a test cannot interrupt a regular expression, but that of a script can.
+  const results: boolean[] = runInNewContext('matchAll()', { matchAll }, { timeout: HANG_TIMEOUT_MS })
+  expect(results).not.toContain(true)
 })

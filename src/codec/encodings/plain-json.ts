@@ -15,7 +15,8 @@ const MAX_DEPTH = 5
 
 let pattern: RegExp | undefined
 
-function compile(): RegExp {
+/** Exported for the test of its running time, which needs texts beyond MAX_LENGTH. */
+export function compilePlainJson(): RegExp {
   const unescaped = String.raw`[^"\\\x00-\x1f]*`
   const escaped = String.raw`\\(?:["\\/bfnrt]|u[\da-fA-F]{4})`
   const string = `"${unescaped}(?:${escaped}${unescaped})*"`
@@ -40,7 +41,7 @@ function compile(): RegExp {
  */
 export function isPlainJson(text: string, from = 0, to = text.length): boolean {
   if (to - from > MAX_LENGTH) return false
-  pattern ??= compile()
+  pattern ??= compilePlainJson()
   pattern.lastIndex = from
   return pattern.test(text) && pattern.lastIndex === to
 }
