@@ -1,14 +1,12 @@
 /* Finds the records that a stream passes to `onInvalid`. */
-import { producerBytes } from '../codec/record/producer-state.js'
+import { type Attributes, attributeFlags, storedPayload } from '../codec/record/stored-payload.js'
 import type { SizeLimits } from '../core/backend.js'
-import { metadataBytes } from '../core/entry.js'
+import { encodeHeaders } from '../core/entry.js'
 import { messageOf, WalError } from '../core/errors.js'
+import { MAX_SEQUENCE } from '../core/keys.js'
 import type { EntryInput } from '../core/types.js'
 
 const RECORD_ERRORS: readonly unknown[] = ['WAL_INVALID_ENTRY', 'WAL_ENTRY_TOO_LARGE', 'WAL_BATCH_TOO_LARGE']
-
-/** No format needs more bytes than this on disk for one byte of a key, a producer or headers. */
-const METADATA_GROWTH = 8
 
 /** Returns the error for `onInvalid` if the record itself is at fault. Rethrows any other error. */
 export function recordError(thrown: unknown): WalError {
@@ -33,19 +31,33 @@ export function assertBatchFits(
   let diskBytes = 0
   for (let i = 0; i < entries.length; i++) {
     const entry = entries[i]!
-    const hasProducer = producerId !== undefined && i === entries.length - 1
-    const extraBytes = metadataBytes(entry) + (hasProducer ? producerBytes({ id: producerId }) : 0)
-    const bytes = entry.data.length + extraBytes
-    if (bytes > maxEntryBytes) throw tooLarge(1, bytes, `maxEntryBytes (${maxEntryBytes})`)
+    const attributes = largestAttributes(entry, i === entries.length - 1 ? producerId : undefined)
+    const stored = storedPayload(entry.data, attributes)
+    if (stored.length > maxEntryBytes) throw tooLarge(1, stored.length, `maxEntryBytes (${maxEntryBytes})`)
 
-    batchBytes += bytes
-    if (retention !== undefined) diskBytes += retention.diskBytes(entry.data) + METADATA_GROWTH * extraBytes
+    batchBytes += stored.length
+    if (retention !== undefined) diskBytes += retention.diskBytes(stored, attributeFlags(attributes))
   }
 
   if (entries.length > 1 && batchBytes > maxBatchBytes)
     throw tooLarge(entries.length, batchBytes, `maxBatchBytes (${maxBatchBytes})`)
   if (retention !== undefined && diskBytes > retention.maxBytes / 2)
     throw tooLarge(entries.length, diskBytes, `half of retention.maxBytes (${retention.maxBytes})`)
+}
+
+/**
+ * The log has not assigned the numbers yet, so this assumes the largest ones. They matter only in the NDJSON format,
+ * which stores their digits. They also make a rerun of an import judge each record as the first run did.
+ */
+function largestAttributes({ key, deletes, headers }: EntryInput<unknown>, id: string | undefined): Attributes {
+  return {
+    key,
+    version: Number.MAX_SAFE_INTEGER,
+    firstVersion: deletes === undefined ? undefined : Number.MAX_SAFE_INTEGER,
+    producer:
+      id === undefined ? undefined : { id, sequence: MAX_SEQUENCE, checksum: undefined, batchChecksum: 0xffffffff },
+    headers: encodeHeaders(headers),
+  }
 }
 
 function tooLarge(entries: number, bytes: number, limit: string): WalError {

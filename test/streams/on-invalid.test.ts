@@ -62,6 +62,20 @@ describe.each(roles)('onInvalid of writable() with %s', role => {
     expect(await stored()).toEqual(['a', 'b', 'c'])
   })
 
+  test.each(['binary', 'ndjson'] as const)(
+    'skips a batch for retention.maxBytes only if a %s log would reject it',
+    async format => {
+      const { wal, write } = await setup(text(), { format, retention: { maxBytes: 2 << 20 } })
+      const headers = { trace: 'x'.repeat(70_000) }
+      const batchOf = (length: number) => ({
+        entries: Array.from({ length }, () => ({ data: 'a', key: 'k', headers })),
+      })
+      const diverted = await write([batchOf(15), batchOf(10)], { input: 'batch', producer: { id: 'p' } })
+      expect(diverted).toEqual(['1 WAL_BATCH_TOO_LARGE'])
+      expect(await wal.version('k')).toBe(10)
+    },
+  )
+
   test('lets a contiguous producer pass the positions of skipped records, and no others', async () => {
     const { write, stored } = await setup(json())
     const producer = { id: 'p', sequence: ({ n }: { n: number }) => n, contiguous: true }

@@ -9,7 +9,7 @@ import { isValidKey, MAX_SEQUENCE, type ProducerChange, type ProducerState } fro
 const PREFIX_BYTES = 14
 const KIND = { explicit: 0, numbered: 1, withChecksum: 2, emptyBatch: 3, deleted: 4 }
 
-export function producerBytes({ id }: { id: string }): number {
+export function producerBytes({ id }: ProducerChange): number {
   return PREFIX_BYTES + Buffer.byteLength(id)
 }
 
