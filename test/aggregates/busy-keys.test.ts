@@ -254,6 +254,20 @@ describe('the line of a busy key', () => {
     expect(await logs.read('a')).toEqual([2])
   })
 
+  test('lets a function that takes longer than a second finish while the key is busy', async () => {
+    const { wal, totals } = await setup()
+    const rival = setInterval(() => void totals.update('a', () => [1]), 100)
+    onTestFinished(() => clearInterval(rival))
+
+    let attempts = 0
+    await command(wal, async ({ load, append }) => {
+      if (++attempts > 4) throw new Error('The command is starving')
+      append('a', await load(totals, 'a'))
+      // Turns count timer ticks, so short sleeps keep pace with them on a busy machine.
+      for (let i = 0; i < 50; i++) await sleep(25)
+    })
+  }, 30_000)
+
   test('holds up neither other keys nor commands that only read the key', async () => {
     const { wal, totals, read } = await setup()
     const turn = linesOf(internalsOf(wal)!.log).join(['a'], Infinity)
