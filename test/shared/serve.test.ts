@@ -1,4 +1,5 @@
-import { describe, expect, expectTypeOf, it } from 'vitest'
+import { Socket } from 'node:net'
+import { describe, expect, expectTypeOf, it, onTestFinished, vi } from 'vitest'
 import { health, json, type Wal } from '../../src/index.js'
 import { type SharedWal, shareWal } from '../../src/shared/index.js'
 import { CALL_LIMIT } from '../../src/shared/protocol.js'
@@ -100,6 +101,16 @@ describe.skipIf(process.platform === 'win32')('call() on a shared log', () => {
     await expect(stuck).rejects.toMatchObject({ code: 'WAL_OUTCOME_UNKNOWN' })
     await eventually(async () => expect(await other.call('count', 'a')).toBe(0))
     expect(health(other).ok).toBe(true)
+  })
+
+  it('does not join large results into one frame, which could exceed the longest string', async () => {
+    const wal = await fixture().join()
+    const write = vi.spyOn(Socket.prototype, 'write')
+    onTestFinished(() => write.mockRestore())
+
+    const results = await Promise.all(Array.from({ length: 4 }, () => wal.call('text', 1 << 20)))
+    expect(results.map(({ length }) => length)).toEqual(Array(4).fill(1 << 20))
+    expect(Math.max(...write.mock.calls.map(([frame]) => frame.length))).toBeLessThan(2 << 20)
   })
 
   it('reports an unknown outcome after a crash, and sends the call again only after a goodbye', async () => {
