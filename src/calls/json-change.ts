@@ -27,11 +27,17 @@ export function isPlainObject(value: unknown): value is Record<string, unknown> 
 }
 
 function changeInArray(array: readonly unknown[], ancestors: object[]): string | undefined {
+  // Array.prototype is itself an array in every realm, and the prototype of a subclass is not.
+  if (!Array.isArray(Object.getPrototypeOf(array))) return ` is an instance of ${array.constructor?.name || 'a class'}`
+
   for (let i = 0; i < array.length; i++) {
     const change = jsonChange(array[i], ancestors)
     if (change !== undefined) return `[${i}]${change}`
   }
-  return undefined
+
+  // The indexes come first among the keys.
+  const property = Object.keys(array)[array.length]
+  return property === undefined ? undefined : ` is an array with the property '${property}'`
 }
 
 function changeInObject(object: object, ancestors: object[]): string | undefined {

@@ -21,7 +21,8 @@ export interface Caller<Functions> {
    * copied as JSON, also in the owner's own process. They may consist of plain objects, arrays, strings, finite numbers,
    * booleans and null. A result or a property may also be undefined.
    *
-   * @throws The error of the function, with its name, message, stack and JSON properties. A `WalError` keeps its class.
+   * @throws The error of the function, with its name, message, stack and JSON properties. A `WalError` keeps its class
+   * and its code, so the codes below show that nothing ran only if the function does not throw them itself.
    * @throws Without running the function: a `TypeError` if JSON would change an argument, `WAL_ENTRY_TOO_LARGE` if the
    * arguments are too large, `WAL_UNSUPPORTED` if the owner has no such function, `WAL_TIMEOUT` if there was no owner
    * for `timeoutMs`, and `WAL_CLOSED` after `close()`.

@@ -55,6 +55,8 @@ const CHANGED_BY_JSON: Record<string, unknown> = {
   function: { run() {} },
   symbol: Symbol('a'),
   hole: [undefined],
+  arrayWithProperty: Object.assign([1], { total: 7 }),
+  arraySubclass: new (class Rows extends Array {})(),
   instance: new (class Money {
     cents = 1
   })(),
