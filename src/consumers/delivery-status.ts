@@ -20,7 +20,7 @@ interface Retrying {
 }
 
 /** With the default backoff, the next failure comes 3.1 s after the first. A limit of one call a second causes four. */
-const MAX_FAILURES_WHILE_THROTTLED = 5
+const MIN_TOLERATED_FAILURES = 5
 
 type Description = Partial<
   Pick<ConsumerInfo, 'state' | 'error' | 'failedIndex' | 'since' | 'throttled' | 'retryingKeys' | 'retries'>
@@ -36,6 +36,8 @@ export class DeliveryStatus {
   #hasIndependentKeys = false
   #successes = 0
   #failuresInRow = 0
+  /** How many failures in a row can still be throttling. It grows with what the sink has needed before. */
+  #toleratedFailures = MIN_TOLERATED_FAILURES
   /** Whether the retry of a failed call has succeeded in this run. */
   #hasRecovered = false
 
@@ -64,6 +66,7 @@ export class DeliveryStatus {
   }
 
   recordSuccess(): void {
+    this.#toleratedFailures = Math.max(this.#toleratedFailures, 2 * this.#failuresPerKey)
     this.#successes++
     this.#failuresInRow = 0
   }
@@ -105,9 +108,18 @@ export class DeliveryStatus {
     return { state: 'retrying', failedIndex: index, error, since, ...(isThrottled && { throttled: true }), ...keys }
   }
 
-  /** A sink can throttle without saying so. Its retries then succeed, which those in an outage do not. */
+  /** The average number of failures since the last success. A sequential run counts as one key. */
+  get #failuresPerKey(): number {
+    return this.#failuresInRow / Math.max(1, this.#retrying.size)
+  }
+
+  /** A sink can throttle without saying so. It then accepts a call again soon, which a sink that is down does not. */
   #isThrottled(reason: RetryReason): boolean {
     if (reason === 'throttled') return this.#successes > 0
-    return reason === 'failed' && this.#hasRecovered && this.#failuresInRow <= MAX_FAILURES_WHILE_THROTTLED
+    if (reason === 'blocked') return false
+
+    // In a concurrent run, the success of another key is no sign that this one will recover.
+    const mayRecover = this.#lanes === undefined ? this.#successes > 0 : this.#hasRecovered
+    return mayRecover && this.#failuresPerKey <= this.#toleratedFailures
   }
 }

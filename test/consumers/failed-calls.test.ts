@@ -264,17 +264,43 @@ describe('health()', () => {
     expect(health(wal).ok).toBe(false)
   })
 
-  it("tolerates five failures under 'retry' once a retry has succeeded", async () => {
+  /** Whether health() passes after each of the first `count` failures. Only the calls in `accepted` succeed. */
+  async function healthAfterFailures(count: number, accepted: number[]) {
     const clock = new ManualClock()
     const wal = await filled(9, { clock })
-    const run = start(wal, { chunkMaxEntries: 1, onError: 'retry' }, (_, call) => call !== 1 && call !== 3)
-    await until(() => run.delays.length === 1)
-    const seen = [health(wal).ok]
-    for (let i = 0; i < 6; i++) {
-      await retryOnce(clock, run)
+    const retry = { maxDelayMs: 100 }
+    const run = start(wal, { chunkMaxEntries: 1, retry }, (_, call) => !accepted.includes(call))
+    const seen: boolean[] = []
+    while (seen.length < count) {
+      await until(() => run.delays.length > seen.length)
+      await turns()
       seen.push(health(wal).ok)
+      clock.advance(100)
     }
-    expect(seen).toEqual([false, true, true, true, true, true, false])
+    return seen
+  }
+  const times = (count: number, isOk: boolean) => Array(count).fill(isOk)
+
+  it("tolerates five failures under 'retry' once a call has succeeded", async () => {
+    expect(await healthAfterFailures(6, [1])).toEqual([...times(5, true), false])
+    expect(await healthAfterFailures(7, [2])).toEqual([false, ...times(5, true), false])
+  })
+
+  it('tolerates twice as many failures as the sink has needed before', async () => {
+    expect(await healthAfterFailures(22, [8])).toEqual([...times(7, false), ...times(14, true), false])
+  })
+
+  it('counts the failures of a concurrent run per key', async () => {
+    const clock = new ManualClock()
+    const wal = await filled(1, { clock })
+    const run = start(wal, { concurrency: 8, onError: 'retry' }, (_, call) => call !== 2)
+    await until(() => run.delays.length === 1)
+    await retryOnce(clock, run)
+
+    await wal.appendBatch(Array(8).fill('e'))
+    await until(() => run.delays.length === 9)
+    await turns()
+    expect([wal.consumers()[0], health(wal).ok]).toMatchObject([{ retryingKeys: 8, throttled: true }, true])
   })
 })
 
