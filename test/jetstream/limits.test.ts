@@ -204,6 +204,23 @@ it('stores checkpoints under max_bytes_required, and reports a missing maxBytes 
   expect((await openWriter(nc, 'log')).consumer('view').checkpointIndex).toBe(1)
 })
 
+it('stores a checkpoint without its hint, but with its failure, if the hint could fill the bucket', async () => {
+  const { nc } = await startServer()
+  await new Kvm(nc).create('WALC_log', { max_bytes: 2048 })
+  const wal = await openWriter(nc, 'log')
+  await wal.appendEntries(range(1, 400).map(n => ({ key: `k${n}`, data: 'hook' })))
+  const send = ([entry]: readonly { index: number }[]) => {
+    if (entry!.index > 1) throw new Error('HTTP 503')
+  }
+  const running = wal.consumer('hooks').run(send, {
+    concurrency: 4,
+    retry: { minDelayMs: 1e6 },
+    onError: (_, [entry]) => (entry!.index === 400 ? 'stop' : 'retry'),
+  })
+  await expect(running).rejects.toThrow('HTTP 503')
+  expect((await openFollower(nc, 'log')).consumers()).toMatchObject([{ checkpointIndex: 1, failedIndex: 400 }])
+})
+
 it.each(['max_payload', 'max_msg_size'])('keeps working as opens accumulate under a small %s', async limit => {
   const { nc } = await startServer(limit === 'max_payload' ? { maxPayload: '1024' } : {})
   if (limit === 'max_msg_size')
