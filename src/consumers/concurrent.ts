@@ -77,7 +77,8 @@ export class ConcurrentDelivery<T> {
     const heads = ahead.heads.map((index, i) => ({ index, key: keys[i], isRetrying: retrying.has(index) }))
     this.#epochs = epochs
     reader.continueAfter(ahead.position.index)
-    this.#executor.resume(ahead.position, heads)
+    // A hint that was shortened to fit its slot still has the epoch of its former end.
+    this.#executor.resume(positionAt(ahead.position.index, epochs), heads)
     return true
   }
 
