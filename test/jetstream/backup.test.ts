@@ -3,6 +3,7 @@ import { join } from 'node:path'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { afterAll, expect, it, onTestFinished, vi } from 'vitest'
 import { json, text } from '../../src/codec/encodings/encoding.js'
+import type { Entry } from '../../src/core/types.js'
 import { openJetStreamWal } from '../../src/jetstream/open.js'
 import { appendEach, collectData } from '../contract/fixture.js'
 import { openLog } from '../helpers/open-log.js'
@@ -93,4 +94,29 @@ it('logs a warning for a checkpoint that it omits', async () => {
     expect.objectContaining({ consumer: 'view' }),
     expect.stringMatching(/omits/),
   )
+})
+
+it('keeps the hint of a concurrent run, so that only the unfinished key is delivered from the backup', async () => {
+  const name = uniqueName()
+  // The first writer has no entries, so the backup numbers its epochs differently.
+  await (await openWriter(nats.nc, name)).close()
+  const wal = await openWriter(nats.nc, name)
+  await wal.appendEntries(['down', 'up', 'down', 'up'].map(key => ({ key, data: key })))
+  const sent: number[] = []
+  let isDown = true
+  const send = ([entry]: readonly Entry<string>[]) => {
+    if (isDown && entry!.key === 'down') throw new Error('HTTP 503')
+    sent.push(entry!.index)
+  }
+  const consumer = wal.consumer('hooks')
+  void consumer.run(send, { concurrency: 2, onError: 'retry' })
+  await eventually(() => sent.length === 2)
+  await consumer.drain()
+
+  isDown = false
+  await using copy = await openLog((await wal.backup(join(root, 'hint'))).directory, { encoding: text() })
+  await copy.append('up', { key: 'up' })
+  const restored = copy.consumer('hooks')
+  await Promise.race([restored.run(send, { concurrency: 2 }), restored.waitForCaughtUp()])
+  expect(sent.toSorted()).toEqual([1, 2, 3, 4, 5])
 })
