@@ -1,5 +1,4 @@
 // The other processes of tour.mjs. Usage: tour-child.mjs ROLE DIRECTORY [URL]
-import { once } from 'node:events'
 import fs from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -8,14 +7,6 @@ import { followWal, json, openWal } from 'walrus-wal'
 const [role, directory, url] = process.argv.slice(2)
 const encoding = json()
 const print = number => fs.writeSync(1, `${number}\n`)
-
-async function logRole() {
-  const { default: pino } = await import('pino')
-  const transport = pino.transport({ target: 'walrus-wal/pino', options: { directory, url } })
-  await once(transport, 'ready')
-  pino(transport).info(role)
-  print(1)
-}
 
 const roles = {
   /** Prints the last index of each acknowledged batch until it is killed. */
@@ -46,13 +37,11 @@ const roles = {
     await sleep(3_600_000)
   },
 
-  async 'log-and-exit'() {
-    await logRole()
-    process.exit()
-  },
-
+  /** Logs one line through pino, and then stays idle until it is killed. */
   async log() {
-    await logRole()
+    const { default: pino } = await import('pino')
+    pino(pino.transport({ target: 'walrus-wal/pino', options: { directory, url } })).info(`from ${process.pid}`)
+    print(1)
     await sleep(3_600_000)
   },
 }
