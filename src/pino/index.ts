@@ -67,8 +67,8 @@ export default async function pinoTransport(options: PinoTransportOptions): Prom
 }
 
 function checkedOptions(passed: PinoTransportOptions): PinoTransportOptions {
-  // pino and thread-stream add these two.
-  const { pinoWillSendConfig, $context, ...options } = Object(passed)
+  // pino and thread-stream add these. An application with `customLevels` gets `levels` without asking for it.
+  const { pinoWillSendConfig, $context, levels, dedupe, ...options } = Object(passed)
   const { onError, deadLetter, maxRejectionsInRow, onLost, signal, ref, ...rest } = forwardRules()
   const { concurrency, orderBy, wholeBatches, ...forwarding } = rest
   const directory = { ...rules.directory, required: true as const }

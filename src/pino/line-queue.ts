@@ -5,6 +5,10 @@ import type { Spool } from './spool.js'
 
 /** An append that takes this long stalls the queue. pino gives up on a transport after 10 s. */
 const STALL_MS = 5000
+/** A write that takes this long gives up the lines that its later lines would push out of the buffer. */
+const TRIM_MS = 3000
+/** At exit, pino allows another 10 s for closing, of which the spool needs up to 3 s. */
+const EXIT_STALL_MS = 7000
 const MAX_RETRY_DELAY_MS = 1000
 /** What a stalled queue holds in memory. */
 const MAX_QUEUED_BYTES = 64 << 20
@@ -51,16 +55,21 @@ export class LineQueue {
 
     this.#enqueue(bytes.subarray(0, end))
     if (this.#current === undefined) void this.#storeAll()
+
+    // A write of 4 MiB takes 1,024 appends to the smallest buffer, which is longer than pino waits at exit.
+    const trim = () => this.#dropOldest(this.#spool.maxBytes + this.#batchBytes, 'buffer full, oldest lines dropped')
+    const cancelTrim = systemClock.setTimer(trim, TRIM_MS)
     await this.#waitUnlessStalled(STALL_MS)
-    if (this.#isStalled) this.#dropOldest()
+    cancelTrim()
+
+    if (this.#isStalled) this.#dropOldest(MAX_QUEUED_BYTES, 'cannot store lines, oldest lines dropped')
   }
 
   async close(): Promise<void> {
     if (this.#partial.length > 0) await this.write(Buffer.of(LF))
-    // The disk may have recovered, so even a stalled queue waits for one more attempt.
-    const timeoutMs = this.#isStalled ? 2 * MAX_RETRY_DELAY_MS : STALL_MS
+    // The disk may have recovered or only be slow, so even a stalled queue waits for one more attempt.
     this.#isStalled = false
-    await this.#waitUnlessStalled(timeoutMs)
+    await this.#waitUnlessStalled(EXIT_STALL_MS)
     this.#closed.abort()
 
     const unstored = this.#current === undefined ? this.#blocks : [this.#current, ...this.#blocks]
@@ -110,10 +119,10 @@ export class LineQueue {
     this.#onOutcome()
   }
 
-  #dropOldest(): void {
-    while (this.#queuedBytes > MAX_QUEUED_BYTES) {
+  #dropOldest(keptBytes: number, message: string): void {
+    while (this.#queuedBytes > keptBytes) {
       const lines = splitLines(this.#dequeue()).length
-      this.#reporter.report('cannot store lines, oldest lines dropped', { lines })
+      this.#reporter.report(message, { lines })
     }
   }
 

@@ -1,5 +1,6 @@
 import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { setTimeout } from 'node:timers/promises'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { range } from '../contract/fixture.js'
 import { requireRoot } from '../helpers/machine.js'
@@ -41,6 +42,43 @@ it.each([
   expect(numbersOf(sink.stored)).toEqual(range(1, 2000))
   expect(sink.stored.filter(line => line.includes('\ufffd'))).toEqual([])
   expect(sink.requests[0]!.headers).toMatchObject({ 'x-tenant': 'shop', 'content-encoding': 'gzip' })
+})
+
+it('starts with the levels and dedupe options that pino adds', async () => {
+  const [cwd, sink] = [programDirectory(), await startSink()]
+  const transport = '{ target, options, levels: { audit: 35 }, dedupe: true }'
+  const app = startApp(cwd, { url: sink.url }, 'log(1, 3); await flush()', transport)
+  expect(await app.ended, app.stderr).toBe(0)
+})
+
+it('keeps the newest lines and the exit code after a burst that is far larger than the buffer', async () => {
+  const [cwd, sink] = [programDirectory(), await startSink(() => 503)]
+  const options = { url: sink.url, maxBytes: 65_536 }
+  const app = startApp(cwd, options, 'log(1, 2000, 2100); process.exit(3)')
+  expect(await app.ended, app.stderr).toBe(3)
+  expect(app.stderr).not.toContain('took too long')
+
+  sink.answer = () => 204
+  await sendRest(cwd, options, sink, 2000)
+  expect(numbersOf(sink.stored)).toEqual(range(countIn(app.stderr, 'oldest lines dropped') + 1, 2000))
+})
+
+it('waits at exit for an owner that has been slow for a while', async () => {
+  const [cwd, sink] = [programDirectory(), await startSink()]
+  const owner = startApp(cwd, { url: sink.url }, `log(1, 1); await stdinEnded()`)
+  await until(() => sink.stored.length > 0)
+  const code = `await flush(); console.log('flushed'); await stdinEnded(); log(2, 100); process.exit(0)`
+  const exiting = startApp(cwd, { url: sink.url }, code)
+  await until(() => exiting.stdout.includes('flushed'))
+
+  owner.child.kill('SIGSTOP')
+  exiting.child.stdin.end()
+  await until(() => exiting.stderr.includes('cannot store lines'))
+  await setTimeout(2500)
+  owner.child.kill('SIGCONT')
+  expect(await exiting.ended).toBe(0)
+  expect(exiting.stderr).not.toContain('dropped at exit')
+  await until(() => numbersOf(sink.stored).length === 100)
 })
 
 it('keeps flushed lines through a kill', async () => {
