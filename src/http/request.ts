@@ -24,12 +24,13 @@ export function parseUrl(value: string | URL): URL {
   throw invalidOption("Option 'url' must be or return an absolute URL that starts with http:// or https://")
 }
 
-/** Validates the headers, and adds the default content type and the credentials of `url`. */
+/** Validates the headers, and adds the default ones and the credentials of `url`. */
 export function parseHeaders(fields: object, url?: URL): Record<string, string> {
   if (typeof fields !== 'object' || fields === null)
     throw wrongType("Option 'headers' must be or return an object of strings")
 
-  const headers: Record<string, string> = { 'content-type': 'application/x-ndjson' }
+  // node:http sends no user agent, and many web application firewalls refuse such requests.
+  const headers: Record<string, string> = { 'content-type': 'application/x-ndjson', 'user-agent': 'walrus-wal' }
   if (url?.username || url?.password) {
     const credentials = querystring.unescape(`${url.username}:${url.password}`)
     headers['authorization'] = `Basic ${Buffer.from(credentials).toString('base64')}`
@@ -83,6 +84,10 @@ export async function post(
 
     request.on('response', received => {
       response = received
+      // A server that has refused the request may never read the rest, which would hold the socket and the body.
+      received.on('close', () => {
+        if (!isSent) request.destroy()
+      })
       resolveIfAnswered()
     })
     request.on('error', error => reject(networkError(url, error)))

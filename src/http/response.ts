@@ -1,4 +1,6 @@
 import type { IncomingHttpHeaders, IncomingMessage } from 'node:http'
+import { pipeline, type Readable } from 'node:stream'
+import { builtin } from '../util/builtins.js'
 import { systemClock } from '../util/clock.js'
 import { redact } from './redact.js'
 import type { Request } from './request.js'
@@ -33,7 +35,7 @@ export class HttpError extends Error {
 
 export async function toHttpError(response: IncomingMessage, request: Request, ref: boolean): Promise<HttpError> {
   const status = response.statusCode!
-  const text = await readBriefly(response, ref)
+  const text = await readBriefly(decoded(response), ref)
   // Redacted before it is cut, because the start of a credential may be too short to be recognized.
   const body = redact(text.slice(0, 2 * ERROR_BODY_LENGTH), request)
     .slice(0, ERROR_BODY_LENGTH)
@@ -52,21 +54,27 @@ export function discardBody(response: IncomingMessage): void {
   if (!response.destroyed) void readBriefly(response, false)
 }
 
+/** Destroying the result also destroys the response, and the errors of the response reach its readers. */
+function decoded(response: IncomingMessage): Readable {
+  const isCompressed = response.headers['content-encoding']?.toLowerCase() === 'gzip'
+  return isCompressed ? pipeline(response, builtin('zlib').createGunzip(), () => {}) : response
+}
+
 /** Returns the start of the body, and closes the connection if the body is long or slow. Never rejects. */
-function readBriefly(response: IncomingMessage, keepAlive: boolean): Promise<string> {
+function readBriefly(body: Readable, keepAlive: boolean): Promise<string> {
   const chunks: Buffer[] = []
   let bytes = 0
 
   return new Promise(resolve => {
     const finish = () => {
       cancelTimer()
-      response.destroy()
+      body.destroy()
       resolve(Buffer.concat(chunks).toString())
     }
     const cancelTimer = systemClock.setTimer(finish, IGNORED_BODY_MS, { keepAlive })
 
-    response.on('close', finish).on('error', finish)
-    response.on('data', (chunk: Buffer) => {
+    body.on('close', finish).on('error', finish)
+    body.on('data', (chunk: Buffer) => {
       chunks.push(chunk)
       bytes += chunk.length
       if (bytes > IGNORED_BODY_BYTES) finish()
@@ -76,10 +84,11 @@ function readBriefly(response: IncomingMessage, keepAlive: boolean): Promise<str
 
 /** The body is read only when `check` asks for it. Reading fails if the connection breaks before the body ends. */
 export function toWebResponse(response: IncomingMessage): Response {
-  const chunks: AsyncIterator<Buffer> = response[Symbol.asyncIterator]()
+  let chunks: AsyncIterator<Buffer> | undefined
   let bytesLeft = CHECKED_BODY_BYTES
 
   async function pull(controller: ReadableStreamDefaultController<Uint8Array>): Promise<void> {
+    chunks ??= decoded(response)[Symbol.asyncIterator]()
     const { done, value } = await chunks.next()
     if (done) return controller.close()
 
@@ -87,7 +96,7 @@ export function toWebResponse(response: IncomingMessage): Response {
     bytesLeft -= value.length
     if (bytesLeft > 0) return
     controller.close()
-    response.destroy()
+    await chunks.return!()
   }
 
   const status = response.statusCode!

@@ -1,6 +1,7 @@
 import { once } from 'node:events'
-import type { ServerResponse } from 'node:http'
+import { globalAgent, type ServerResponse } from 'node:http'
 import { inspect } from 'node:util'
+import { gzipSync } from 'node:zlib'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { serve } from '../../examples/demo.js'
 import { type ForwardOptions, forwardToHttp, HttpError } from '../../src/http/index.js'
@@ -44,9 +45,8 @@ describe('the request', () => {
   it('has one line of JSON for each entry, also if the data is a string', async () => {
     const sink = await startSink()
     await forwardAll(await logOf(json(), [{ a: 'x\ny' }, 'text', null]), { url: sink.url })
-    expect(sink.requests).toMatchObject([
-      { body: '{"a":"x\\ny"}\n"text"\nnull\n', headers: { 'content-type': 'application/x-ndjson' } },
-    ])
+    const headers = { 'content-type': 'application/x-ndjson', 'user-agent': 'walrus-wal' }
+    expect(sink.requests).toMatchObject([{ body: '{"a":"x\\ny"}\n"text"\nnull\n', headers }])
   })
 
   it('has the lines of a text log as they are', async () => {
@@ -251,6 +251,19 @@ describe('other failures', () => {
     await expect(forwardAll(await logOf(text(), ['a']), options)).rejects.toThrow(`POST to ${server.url.slice(0, -1)}`)
   })
 
+  it('end an upload that the sink has refused and does not read', async () => {
+    const server = await serve((request, response) => {
+      request.socket.pause()
+      response.writeHead(503, { 'content-length': 0 }).flushHeaders()
+    })
+    onTestFinished(() => void server[Symbol.dispose]())
+    const options = { url: server.url, body: () => Buffer.alloc(32 << 20), onError: 'stop' as const }
+    await expect(forwardAll(await logOf(text(), ['a']), options)).rejects.toMatchObject({ status: 503 })
+
+    const name = globalAgent.getName({ host: '127.0.0.1', port: Number(new URL(server.url).port) })
+    await expect.poll(() => globalAgent.sockets[name], { timeout: 10_000 }).toBeUndefined()
+  })
+
   it('include a body that breaks off while check reads it', async () => {
     const sink = await startSink((_, response) => void response.write('{"errors":', () => response.destroy()))
     const options = { url: sink.url, check: (response: Response) => response.text(), onError: 'stop' as const }
@@ -274,8 +287,25 @@ describe('the response body', () => {
     await Promise.all(closed)
   })
 
-  it('ends after 4 MiB for check', async () => {
-    const sink = await startSink((_, response) => sendForEver(response))
+  it.each([200, 500])('is decompressed if a %i has content-encoding: gzip', async status => {
+    const sink = await startSink((_, response) =>
+      response.writeHead(status, { 'content-encoding': 'gzip' }).end(gzipSync('no such index')),
+    )
+    async function check(response: Response) {
+      throw new Error(await response.text())
+    }
+    const options = { url: sink.url, headers: { 'accept-encoding': 'gzip' }, check, onError: 'stop' as const }
+    await expect(forwardAll(await logOf(text(), ['a']), options)).rejects.toThrow(/no such index$/)
+  })
+
+  it.each([
+    ['endless', sendForEver],
+    [
+      'compressed',
+      (response: ServerResponse) => response.setHeader('content-encoding', 'gzip').end(gzipSync(Buffer.alloc(5 << 20))),
+    ],
+  ])('ends after 4 MiB for check if it is %s', async (_, send) => {
+    const sink = await startSink((_, response) => send(response))
     const lengths: number[] = []
     const check = async (response: Response) => lengths.push((await response.arrayBuffer()).byteLength)
     await forwardAll(await logOf(text(), ['a']), { url: sink.url, check })
