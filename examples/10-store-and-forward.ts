@@ -3,10 +3,12 @@ import assert from 'node:assert/strict'
 import { json as readJson } from 'node:stream/consumers'
 import { pipeline } from 'node:stream/promises'
 import { json, openWal } from 'walrus-wal'
+import { forwardToHttp } from 'walrus-wal/http'
 import { isChild, report, runUntilKilled, serve, tempDirectory } from './demo.js'
 
 type Reading = { number: number; samples: number[] }
-type Message = { readings: Reading[] } | { lost: { firstIndex: number; lastIndex: number } }
+type Range = { firstIndex: number; lastIndex: number }
+type Message = { readings: Reading[] } | { lost: Range }
 type WhenFull = 'pause' | 'drop-oldest'
 
 async function* sensor(first: number, last: number): AsyncGenerator<Reading> {
@@ -21,21 +23,23 @@ async function forward(directory: string, url: string, whenFull: WhenFull, count
   wal.on('pause', ({ error }) => report(`paused for ${error.heldBy?.join(', ')}`))
   wal.on('drop', ({ firstIndex, lastIndex }) => report(`dropped entries ${firstIndex} to ${lastIndex}`))
 
-  async function post(message: Message, signal: AbortSignal): Promise<void> {
-    const body = JSON.stringify(message)
-    const headers = { 'content-type': 'application/json' }
+  const headers = { 'content-type': 'application/json' }
+  async function reportLost(lost: Range): Promise<void> {
     // By default, fetch() follows a redirect to a sign-in page and reports its 200.
-    const response = await fetch(url, { method: 'POST', headers, body, redirect: 'error', signal })
+    const request = { method: 'POST', headers, body: JSON.stringify({ lost }), redirect: 'error' } as const
+    const response = await fetch(url, { ...request, signal: AbortSignal.timeout(10_000) })
     await response.body?.cancel()
     if (!response.ok) throw new Error(`HTTP ${response.status}`)
   }
 
   const uplink = wal.consumer('uplink')
-  const sending = uplink.run((entries, { signal }) => post({ readings: entries.map(({ data }) => data) }, signal), {
-    onError: 'retry',
+  const sending = forwardToHttp(uplink, {
+    url,
+    headers,
+    body: entries => JSON.stringify({ readings: entries.map(({ data }) => data) }),
+    onLost: reportLost,
+    onError: 'retry', // Unlike the default policy, this also retries onLost while the service is down.
     retry: { minDelayMs: 5, maxDelayMs: 100 },
-    handlerTimeoutMs: 10_000,
-    onLost: lost => post({ lost }, AbortSignal.timeout(10_000)),
   })
   // A real sensor never ends. This one continues after the last stored reading.
   const recording = pipeline(sensor(wal.lastIndex + 1, count), wal.writable())

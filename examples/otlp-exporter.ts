@@ -38,8 +38,8 @@ export async function openDurableExporter<Items>(
     if (response.headers.get('content-type')?.startsWith('text/html')) throw new Error('Not an OTLP endpoint')
 
     // OTLP forbids repeating a request that was partly accepted, so nothing below may throw.
-    const answer = new Uint8Array(await response.arrayBuffer())
     try {
+      const answer = new Uint8Array(await response.arrayBuffer())
       const { partialSuccess = {} } = serializer.deserializeResponse(answer)
       if (Object.values(partialSuccess).some(Boolean)) diag.warn('Export partly rejected', partialSuccess)
     } catch (error) {
