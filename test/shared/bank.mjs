@@ -117,26 +117,22 @@ async function worker() {
     const id = `${process.pid}-${++count}`
     const from = ACCOUNTS[Math.floor(Math.random() * 4)]
     const to = ACCOUNTS[(ACCOUNTS.indexOf(from) + 2) % 4]
-    try {
-      const { value: version, lastIndex } = await command(wal, async ({ load, append }) => {
-        const [own, partner] = [await load(accounts, from), await load(accounts, PARTNERS[from])]
-        // More than half, so that two withdrawals from the same states would overdraw the pair.
-        const amount = Math.ceil((own.balance + partner.balance) * 0.6)
-        if (amount === 0) return undefined
-        append(from, { id, amount: -amount, partnerVersion: partner.version })
-        append(to, { id, amount })
-        return own.version + 1
-      })
-      if (version === undefined) return
-      record({ type: 'acknowledged', id })
-      acknowledgedIndex = Math.max(acknowledgedIndex, lastIndex)
-      for (const key of [from, to]) appendFileSync(tallyPath(key), '.')
-      assert.ok((await wal.version(from)) >= version, 'stale read')
-      assert.equal((await wal.get(lastIndex)).data.id, id)
-      process.send('transfer')
-    } catch (error) {
-      if (error.code !== 'WAL_WRONG_EXPECTED_VERSION') throw error
-    }
+    const { value: version, lastIndex } = await command(wal, async ({ load, append }) => {
+      const [own, partner] = [await load(accounts, from), await load(accounts, PARTNERS[from])]
+      // More than half, so that two withdrawals from the same states would overdraw the pair.
+      const amount = Math.ceil((own.balance + partner.balance) * 0.6)
+      if (amount === 0) return undefined
+      append(from, { id, amount: -amount, partnerVersion: partner.version })
+      append(to, { id, amount })
+      return own.version + 1
+    })
+    if (version === undefined) return
+    record({ type: 'acknowledged', id })
+    acknowledgedIndex = Math.max(acknowledgedIndex, lastIndex)
+    for (const key of [from, to]) appendFileSync(tallyPath(key), '.')
+    assert.ok((await wal.version(from)) >= version, 'stale read')
+    assert.equal((await wal.get(lastIndex)).data.id, id)
+    process.send('transfer')
   }
 
   /** Appends nothing, so the owner cannot check its states. The pause lets transfers commit between its loads. */
