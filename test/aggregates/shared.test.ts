@@ -7,7 +7,7 @@ import type { SharedWal, ShareOptions } from '../../src/shared/index.js'
 import { deferred } from '../../src/util/waiters.js'
 import { checkAgainstReplay, type Event, history } from '../contract/aggregates-suite.js'
 import { commandSuite } from '../contract/command-suite.js'
-import { IS_WINDOWS } from '../helpers/platform.js'
+import { CAN_SHARE } from '../helpers/platform.js'
 import { eventually, sharedFixture } from '../shared/helpers.js'
 
 async function setup<T = Event>(encoding: Encoding<T>, clientOptions: ShareOptions = {}) {
@@ -19,7 +19,7 @@ async function setup<T = Event>(encoding: Encoding<T>, clientOptions: ShareOptio
   return { owner: owner as SharedWal<T>, client, owned: await owning.promise }
 }
 
-describe.runIf(!IS_WINDOWS).each(['owner', 'client'] as const)('command() on the %s of a shared log', role => {
+describe.runIf(CAN_SHARE).each(['owner', 'client'] as const)('command() on the %s of a shared log', role => {
   commandSuite(async () => {
     const logs = await setup(text())
     return { wal: logs[role], writer: logs.owned }
@@ -38,7 +38,7 @@ describe.runIf(!IS_WINDOWS).each(['owner', 'client'] as const)('command() on the
   })
 })
 
-describe.runIf(!IS_WINDOWS)('aggregates() on a client of a shared log', () => {
+describe.runIf(CAN_SHARE)('aggregates() on a client of a shared log', () => {
   /** Commands go through the client. The other operations and the reference replay use the owner's log. */
   async function open(encoding: Encoding<Event>) {
     const { owner, client, owned } = await setup(encoding)
@@ -79,7 +79,7 @@ describe.runIf(!IS_WINDOWS)('aggregates() on a client of a shared log', () => {
   })
 })
 
-describe.runIf(!IS_WINDOWS)('a key that several processes of a shared log compete for', () => {
+describe.runIf(CAN_SHARE)('a key that several processes of a shared log compete for', () => {
   const count = { initial: () => 0, evolve: (total: number) => total + 1 }
 
   /** Returns a function that appends the number of entries of key 'a', after `think` has resolved. */

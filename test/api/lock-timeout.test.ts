@@ -4,6 +4,7 @@ import { pathToFileURL } from 'node:url'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { followWal, openWal, text } from '../../src/index.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
+import { IS_WINDOWS } from '../helpers/platform.js'
 import { runNodeInTempDir } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
@@ -138,7 +139,8 @@ describe('the message of WAL_LOCKED', () => {
     expect(output).toContain(`is open for writing in process ${process.pid} on `)
   })
 
-  it('distinguishes the same pid on another host or in an earlier process', async () => {
+  // On Windows, a held lock file can be neither read nor overwritten.
+  it.skipIf(IS_WINDOWS)('distinguishes the same pid on another host or in an earlier process', async () => {
     const wal = await openWal(directory, { encoding })
     const owner = JSON.parse(readFileSync(join(directory, 'lock'), 'utf8'))
     for (const other of [{ host: 'elsewhere' }, { process: '1' }]) {

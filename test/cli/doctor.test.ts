@@ -2,7 +2,7 @@ import { chmodSync, readdirSync, utimesSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { beforeEach, expect, it } from 'vitest'
 import { diagnose } from '../../src/cli/doctor.js'
-import { IS_WINDOWS } from '../helpers/platform.js'
+import { HAS_FILE_MODES } from '../helpers/platform.js'
 import { useWorkingDirectory, walrus } from './in-process.js'
 
 useWorkingDirectory()
@@ -19,7 +19,7 @@ it('passes a healthy log and removes its temporary files', async () => {
   expect(readdirSync('log')).toEqual(names)
 })
 
-it.skipIf(IS_WINDOWS)('fails a world-writable directory, except on Windows', async () => {
+it.runIf(HAS_FILE_MODES)('fails a world-writable directory, except on Windows', async () => {
   chmodSync('log', 0o777)
   expect(await failedChecks('linux')).toEqual(['permissions'])
   expect(await failedChecks('win32')).toEqual([])

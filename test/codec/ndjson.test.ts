@@ -191,6 +191,7 @@ describe('the active NDJSON segment during writes', () => {
     expect(before).toBeGreaterThan(10)
   })
 
+  // Windows has no tail command.
   it.runIf(process.platform !== 'win32')('can be followed with tail -f', async () => {
     await using wal = await openLog(directory, { format: 'ndjson', encoding: json<unknown>() })
     const tail = spawn('tail', ['-n', '+2', '-f', wal.segments()[0]!.path], { stdio: ['ignore', 'pipe', 'inherit'] })

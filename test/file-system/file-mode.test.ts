@@ -8,6 +8,7 @@ import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import { directoryStore, restoreWal, shipWal } from '../../src/ship/index.js'
 import { openLog } from '../helpers/open-log.js'
+import { HAS_FILE_MODES } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { rejection } from '../helpers/waiting.js'
 
@@ -22,7 +23,6 @@ afterEach(() => {
   rmSync(base, { recursive: true, force: true })
 })
 
-const isPosix = process.platform !== 'win32'
 const modeOf = (path: string) => (statSync(path).mode & 0o777).toString(8)
 
 /** The mode of `directory` and everything in it. */
@@ -43,7 +43,7 @@ async function fill(wal: Wal<string>): Promise<void> {
 
 const openHere = (options: WalOptions) => openLog(join(base, 'log'), { rotation: { maxEntries: 2 }, ...options })
 
-describe.runIf(isPosix)('fileMode', () => {
+describe.runIf(HAS_FILE_MODES)('fileMode', () => {
   it.each([
     [undefined, 0o022, '600', '700', {}],
     [0o640, 0o077, '640', '750', {}],

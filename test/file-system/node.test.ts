@@ -7,6 +7,7 @@ import { nodeFileSystem as fs } from '../../src/file-system/node.js'
 import {
   canLinkDirectories,
   canLinkFiles,
+  HAS_FILE_MODES,
   IS_LINUX,
   IS_WINDOWS,
   linkDirectory,
@@ -41,7 +42,7 @@ describe('nodeFileSystem', () => {
   }
 
   // Hardened services often run with umask 0177.
-  test.skipIf(IS_WINDOWS).each([0, 0o177])('creates owner-only files and directories with umask %i', async mask => {
+  test.runIf(HAS_FILE_MODES).each([0, 0o177])('creates owner-only files and directories with umask %i', async mask => {
     const umask = process.umask(mask)
     try {
       await (await fs.open(at('file'), 'create')).close()
@@ -62,6 +63,7 @@ describe('nodeFileSystem', () => {
     expect(await fs.list(directory)).toEqual(['link'])
   })
 
+  // Windows has none of these in its file system.
   test.skipIf(IS_WINDOWS)('rejects a FIFO, socket or device without blocking', async () => {
     run('mkfifo', at('pipe'))
     const server = createServer().listen(at('socket'))
@@ -81,6 +83,7 @@ describe('nodeFileSystem', () => {
     }
   })
 
+  // This test and the next need /proc.
   test.runIf(IS_LINUX)('leaks no descriptors after successful or failed calls', async () => {
     run('mkfifo', at('pipe'))
     const before = (await fs.list('/proc/self/fd')).length

@@ -8,6 +8,7 @@ import { gunzipSync } from 'node:zlib'
 import { lastValueFrom, toArray } from 'rxjs'
 import { copyWal } from '../../src/admin/index.js'
 import { resize } from '../../src/core/tuning.js'
+import { platformRules } from '../../src/file-system/platform.js'
 import {
   type CompactOptions,
   type Entry,
@@ -1066,7 +1067,9 @@ async function readFiles(directory: string, disk: SimulatedFileSystem | undefine
       return Buffer.alloc(0)
     }
   }
-  return Buffer.concat(((await disk?.list(directory)) ?? readdirSync(directory)).map(read))
+  const names = (await disk?.list(directory)) ?? readdirSync(directory)
+  const isReadable = (name: string) => name !== 'lock' || !platformRules().cannotReadLockedFile
+  return Buffer.concat(names.filter(isReadable).map(read))
 }
 
 function entryOptions({ term, timestamp, headers, key, deletes }: ModelEntry) {

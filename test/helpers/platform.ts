@@ -5,6 +5,10 @@ import { tempDirectory } from './temp-directory.js'
 
 export const IS_LINUX = process.platform === 'linux'
 export const IS_WINDOWS = process.platform === 'win32'
+/** shareWal() is refused on Windows, where Node.js cannot restrict access to a named pipe. */
+export const CAN_SHARE = !IS_WINDOWS
+/** Windows controls access with ACLs, and Node.js reports synthetic modes there. */
+export const HAS_FILE_MODES = !IS_WINDOWS
 /** The samples need `node:sqlite` with `isTransaction`, which Node.js 22.16 added. */
 export const HAS_SQLITE = process.versions.node.localeCompare('22.16', 'en', { numeric: true }) >= 0
 

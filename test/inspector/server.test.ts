@@ -159,7 +159,8 @@ describe('API', () => {
     })
     expect(state.freeBytes).toBeGreaterThan(0)
     await wal.append({ more: true })
-    await wal.truncateAfter(300)
+    // The entry stays until the test ends, so that its sample has the same lag whenever it is taken.
+    onTestFinished(() => wal.truncateAfter(300))
     // Sampling began with the first request, so earlier samples can be empty.
     const { samples } = await vi.waitFor(
       async () => {
@@ -170,7 +171,7 @@ describe('API', () => {
       { timeout: 10_000 },
     )
     const busy = samples.filter(({ commits }: { commits: number }) => commits > 0)
-    expect(busy).toMatchObject([{ entries: 1, commits: 1, lags: { mailer: 50 } }])
+    expect(busy).toMatchObject([{ entries: 1, commits: 1, lags: { mailer: 51 } }])
     expect(busy[0].commitMs.max).toBeGreaterThan(0)
     expect((await getJson(`api/state?since=${samples.at(-1).t + 1e6}`)).samples).toEqual([])
   })

@@ -4,7 +4,7 @@ import { dirname, join } from 'node:path'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { connectLocal, listenLocal } from '../../src/file-system/local-socket.js'
 import { json, openWal } from '../../src/index.js'
-import { IS_WINDOWS } from '../helpers/platform.js'
+import { CAN_SHARE } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { walError } from '../helpers/waiting.js'
 import { sharedFixture } from '../shared/helpers.js'
@@ -22,7 +22,7 @@ function replace(name: 'chmod' | 'lchown' | 'rename', replacement: (path: string
 const failure = (code: string, syscall: string) => () =>
   Promise.reject(Object.assign(new Error(`${code}: ${syscall}`), { code, syscall }))
 
-describe.runIf(!IS_WINDOWS)('the socket on macOS', () => {
+describe.runIf(CAN_SHARE)('the socket on macOS', () => {
   function setUp(directoryMode: number) {
     const root = tempDirectory('socket')
     const platform = Object.getOwnPropertyDescriptor(process, 'platform')!
@@ -81,7 +81,7 @@ describe.runIf(!IS_WINDOWS)('the socket on macOS', () => {
   })
 })
 
-it.runIf(!IS_WINDOWS)('shareWal() gives advice and releases the lock if a socket cannot get a mode', async () => {
+it.runIf(CAN_SHARE)('shareWal() gives advice and releases the lock if a socket cannot get a mode', async () => {
   const { directory, share } = sharedFixture()
   replace('chmod', failure('EINVAL', 'chmod'))
   expect((await walError(share(), 'WAL_UNSUPPORTED')).message).toContain('named volume')

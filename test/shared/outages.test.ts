@@ -7,7 +7,7 @@ import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import { health, json, type WalOptions } from '../../src/index.js'
 import { systemClock } from '../../src/util/clock.js'
-import { IS_WINDOWS } from '../helpers/platform.js'
+import { CAN_SHARE } from '../helpers/platform.js'
 import { rejection, turns, walError } from '../helpers/waiting.js'
 import { dataOf, eventually } from './helpers.js'
 import { openInRole, ROLES } from './roles.js'
@@ -15,7 +15,7 @@ import { openInRole, ROLES } from './roles.js'
 const numbers = (count: number) => Array.from({ length: count }, (_, i) => i + 1)
 const indexesOf = (entries: { index: number }[]) => entries.map(entry => entry.index)
 
-describe.runIf(!IS_WINDOWS).each(ROLES)('%s', role => {
+describe.runIf(CAN_SHARE).each(ROLES)('%s', role => {
   const open = (options: WalOptions = {}) => openInRole(role, { ...options, encoding: json() })
 
   it('delays a write stream during a tail truncation, and fails it only if entries are removed', async () => {
@@ -210,7 +210,7 @@ describe.runIf(!IS_WINDOWS).each(ROLES)('%s', role => {
   })
 })
 
-describe.runIf(!IS_WINDOWS).each(ROLES.slice(1))('a tail in %s', role => {
+describe.runIf(CAN_SHARE).each(ROLES.slice(1))('a tail in %s', role => {
   it.each([{}, { key: 'k' }])('waits for a descriptor to open a segment, with %j', async options => {
     const { wal, failOpens } = await openInRole(role, { encoding: json(), segmentMaxBytes: 16 << 10 })
     for (let i = 0; i < 8; i++) await wal.append('x'.repeat(8000), { key: 'k' })

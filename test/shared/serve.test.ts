@@ -4,6 +4,7 @@ import { health, json, type Wal } from '../../src/index.js'
 import { type SharedWal, shareWal } from '../../src/shared/index.js'
 import { CALL_LIMIT } from '../../src/shared/protocol.js'
 import { callSuite, type TestFunctions, testService } from '../calls/call-suite.js'
+import { CAN_SHARE } from '../helpers/platform.js'
 import { dataOf, eventually, sharedFixture } from './helpers.js'
 
 type Service = SharedWal<unknown, unknown, TestFunctions>
@@ -16,7 +17,7 @@ function fixture() {
   return { ...rest, ...service, join }
 }
 
-describe.skipIf(process.platform === 'win32')('call() on a shared log', () => {
+describe.runIf(CAN_SHARE)('call() on a shared log', () => {
   callSuite(
     'in the owner',
     () => CALL_LIMIT.bytes,

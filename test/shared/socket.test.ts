@@ -14,14 +14,14 @@ import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { health, json, openWal } from '../../src/index.js'
 import { shareWal } from '../../src/shared/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
-import { IS_WINDOWS } from '../helpers/platform.js'
+import { CAN_SHARE } from '../helpers/platform.js'
 import { walError } from '../helpers/waiting.js'
 import { dataOf, eventually, sharedFixture } from './helpers.js'
 
 const copy = (from: string, to: string) =>
   cpSync(from, to, { recursive: true, filter: path => !path.endsWith('socket') })
 
-describe.runIf(!IS_WINDOWS)('the socket of a shared log', () => {
+describe.runIf(CAN_SHARE)('the socket of a shared log', () => {
   it('is restored after it was deleted, and fails health() while that is impossible', async () => {
     const { directory, share } = sharedFixture()
     const [owner, client] = [await share(), await share()]

@@ -1,4 +1,5 @@
-import { mkdirSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, readdirSync, renameSync, rmdirSync, rmSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { copyFilter } from '../../src/admin/copy-filter.js'
 import { backupWal } from '../../src/admin/index.js'
@@ -14,6 +15,7 @@ import {
   verifyArchive,
 } from '../../src/ship/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { IS_WINDOWS } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { ArchiveFixture, DAY_MS, expectSameLog, fill, readAll, shipEach, shippedLog } from './fixture.js'
 
@@ -301,7 +303,7 @@ describe('directoryStore', () => {
     const wal = await new ArchiveFixture().open()
     const root = tempDirectory('store')
     onTestFinished(() => rmSync(root, { recursive: true }))
-    const path = `${root}/volume`
+    const path = join(root, 'volume')
     const store = directoryStore(path)
     const absent = { code: 'WAL_IO', message: expect.stringContaining(`${path} does not exist`) }
     await expect(shipWal(wal, store)).rejects.toMatchObject(absent)
@@ -317,6 +319,8 @@ describe('directoryStore', () => {
     const flushed = shipper.flush()
     await expect.poll(() => shipper.stats().requests.retried, { timeout: 30_000 }).toBeGreaterThan(1)
     expect(readdirSync(path)).toEqual([])
+    // Windows cannot rename over a directory.
+    if (IS_WINDOWS) rmdirSync(path)
     renameSync(`${root}/unmounted`, path)
     await flushed
     await shipper.close()

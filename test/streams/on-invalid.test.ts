@@ -3,10 +3,10 @@ import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { bytes, type Encoding, json, lines, text, type WalError, type WalOptions } from '../../src/index.js'
 import { openMemoryWal } from '../../src/testing/index.js'
-import { IS_WINDOWS } from '../helpers/platform.js'
+import { CAN_SHARE } from '../helpers/platform.js'
 import { openInRole, type Role } from '../shared/roles.js'
 
-const roles: Role[] = IS_WINDOWS ? ['openWal()'] : ['openWal()', 'a non-owner']
+const roles: Role[] = CAN_SHARE ? ['openWal()', 'a non-owner'] : ['openWal()']
 
 describe.each(roles)('onInvalid of writable() with %s', role => {
   async function setup(encoding: unknown, options: WalOptions = {}) {

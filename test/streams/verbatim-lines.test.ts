@@ -3,7 +3,7 @@ import { describe, expect, test } from 'vitest'
 import { verifyWal } from '../../src/admin/index.js'
 import { bytes, type Encoding, json, lines, openWal, text, type Wal } from '../../src/index.js'
 import { openMemoryWal } from '../../src/testing/index.js'
-import { IS_WINDOWS } from '../helpers/platform.js'
+import { CAN_SHARE } from '../helpers/platform.js'
 import { openInRole, ROLES } from '../shared/roles.js'
 
 /** The regular expression accepts the first three. The others go through JSON.parse(). */
@@ -58,7 +58,7 @@ describe("input: 'lines'", () => {
     expect(await stored(wal)).toEqual([[{ n: 1 }]])
   })
 
-  test.runIf(!IS_WINDOWS)('keeps no reference to a buffer that the source reuses, in a shared log', async () => {
+  test.runIf(CAN_SHARE)('keeps no reference to a buffer that the source reuses, in a shared log', async () => {
     const { wal } = await openInRole('a non-owner', { encoding: showingBytes(json()) })
     const sink = wal.writable({ input: 'lines' })
     const buffer = Buffer.from(asInput(LINES))
@@ -67,7 +67,7 @@ describe("input: 'lines'", () => {
     expect(await stored(wal)).toEqual(LINES)
   })
 
-  test.each(IS_WINDOWS ? ROLES.slice(0, 1) : ROLES)(
+  test.each(CAN_SHARE ? ROLES : ROLES.slice(0, 1))(
     'keeps waiting lines intact while more arrive, with %s',
     async role => {
       const { wal } = await openInRole(role, { encoding: text(), highWaterMark: 50_000 })

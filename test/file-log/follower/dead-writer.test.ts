@@ -251,7 +251,8 @@ describe('isLocked()', () => {
     expect(await isLocked(path)).toBeUndefined()
   })
 
-  it.runIf(process.platform === 'linux')('distinguishes the original lock file from a copy', async () => {
+  // On Windows, isLocked() tries to open the lock file instead.
+  it.skipIf(IS_WINDOWS)('distinguishes the original lock file from a copy', async () => {
     const [path, copy, linked] = [await lockPath(), await lockPath(), await lockPath()]
     const held = await stat(dirname(path))
     const location = { host: hostName(), device: String(held.dev), directory: String(held.ino) }
