@@ -10,7 +10,7 @@ export interface PlatformRules {
   readonly syncProvesCachedData: boolean
   /** Node.js has no call that syncs a directory. */
   readonly cannotSyncDirectory: boolean
-  /** While the writer lock is held, other processes cannot read the owner's record from the lock file. */
+  /** See `FileSystem.cannotReadLockedFile`. */
   readonly cannotReadLockedFile: boolean
   /** Access is controlled by a mode and an owner. Otherwise those that Node.js reports are synthetic. */
   readonly hasFileModes: boolean

@@ -7,6 +7,8 @@ import { shareWal } from '../../src/shared/index.js'
 import { replicateWal, restoreWal, verifyArchive } from '../../src/ship/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { toSimulatedPath } from '../../src/testing/simulation/path.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+import { openLog } from '../helpers/open-log.js'
 import { IS_LINUX } from '../helpers/platform.js'
 import { runNodeInTempDir } from '../helpers/process.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
@@ -49,6 +51,7 @@ it.runIf(IS_LINUX)('works with the device numbers of libuv 1.49 and the lock fil
     const { openWal } = await import(${JSON.stringify(new URL('../../dist/index.js', import.meta.url))})
     const ship = await import(${JSON.stringify(new URL('../../dist/ship.js', import.meta.url))})
     const wal = await openWal('log')
+    fs.accessSync('log/lock-owner')
     await wal.append('one', { key: 'ann' })
     await wal.deleteKey('ann', '')
     const { erasedEntries } = await wal.compact()
@@ -61,6 +64,20 @@ it.runIf(IS_LINUX)('works with the device numbers of libuv 1.49 and the lock fil
     console.log('erased', erasedEntries, 'replicated', replica.lastIndex)`
   const outcome = await runNodeInTempDir(['--input-type=module', '--eval', script], 60_000)
   expect(JSON.stringify(outcome)).toContain('erased 1 replicated 2')
+})
+
+// A leftover owner file would name this process, which is alive, so the next writer would wait for it to be fenced.
+it('the simulated disk has no owner file on Windows, so a log reopens at once after a crash', async () => {
+  const platform = Object.getOwnPropertyDescriptor(process, 'platform')!
+  Object.defineProperty(process, 'platform', { value: 'win32' })
+  onTestFinished(() => void Object.defineProperty(process, 'platform', platform))
+
+  const disk = new SimulatedFileSystem()
+  await (await openLog(disk)).append('kept')
+  const killed = disk.kill()
+  expect(await killed.list('/log')).not.toContain('lock-owner')
+  await using reopened = await openLog(killed, { clock: new ManualClock() })
+  expect(reopened.lastIndex).toBe(1)
 })
 
 it.each(['C:\\log/manifest', 'd:/log/manifest', '\\\\server\\share\\log\\manifest', '/log/manifest'])(

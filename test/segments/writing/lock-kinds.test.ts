@@ -8,7 +8,6 @@ import type { WalOptions } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, type LogOptions, openLog } from '../../helpers/open-log.js'
-import { IS_WINDOWS } from '../../helpers/platform.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
 
@@ -130,8 +129,7 @@ it.each(['file', 'directory'])('leaves the lock path to a custom lock that creat
   expect(readdirSync(directory).filter(name => name.startsWith('lock'))).toEqual([])
 })
 
-// On Windows the default lock uses the owner file too, so an empty one does not tell the kinds apart.
-it.skipIf(IS_WINDOWS)('opens with a custom lock on a full disk, and still excludes the default lock', async () => {
+it('opens with a custom lock on a full disk, and still excludes the default lock', async () => {
   const fs = new SimulatedFileSystem()
   await (await openLog(fs)).close()
   fs.capacityBytes = fs.usedBytes
