@@ -4,7 +4,7 @@ import { pathToFileURL } from 'node:url'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { followWal, openWal, text } from '../../src/index.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
-import { IS_WINDOWS } from '../helpers/platform.js'
+import { IS_LINUX, IS_WINDOWS } from '../helpers/platform.js'
 import { runNodeInTempDir } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
@@ -143,7 +143,9 @@ describe('the message of WAL_LOCKED', () => {
   it.skipIf(IS_WINDOWS)('distinguishes the same pid on another host or in an earlier process', async () => {
     const wal = await openWal(directory, { encoding })
     const owner = JSON.parse(readFileSync(join(directory, 'lock'), 'utf8'))
-    for (const other of [{ host: 'elsewhere' }, { process: '1' }]) {
+    // Only Linux gives the start time that tells two processes with the same pid apart.
+    const others = IS_LINUX ? [{ host: 'elsewhere' }, { process: '1' }] : [{ host: 'elsewhere' }]
+    for (const other of others) {
       writeFileSync(join(directory, 'lock'), JSON.stringify({ ...owner, ...other }))
       const { message } = await walError(openWal(directory, { encoding }), 'WAL_LOCKED')
       expect(message).toContain(`is open for writing in process ${process.pid} on ${other.host ?? owner.host}`)

@@ -1,4 +1,4 @@
-import { existsSync, readdirSync } from 'node:fs'
+import { readdirSync } from 'node:fs'
 import { readdir, readFile, rm, stat, writeFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { afterEach, describe, expect, it } from 'vitest'
@@ -8,6 +8,7 @@ import { verifyWith } from '../../src/integrity/verify.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { directory, openBytes } from '../helpers/open-log.js'
+import { IS_LINUX } from '../helpers/platform.js'
 import { flipBit, readUsedBytes, segmentsIn, threeSegments } from '../helpers/small-log.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
@@ -282,7 +283,8 @@ describe('verifyWal on a real file system', () => {
     expect(await snapshot()).toEqual(before)
   })
 
-  it.runIf(existsSync('/proc/self/fd'))('leaks no file descriptors on findings or aborts', async () => {
+  // Only Linux lists descriptors in /proc.
+  it.runIf(IS_LINUX)('leaks no file descriptors on findings or aborts', async () => {
     const path = await realDirectory()
     const wal = await openBytes(path)
     for (let i = 0; i < 3; i++) {

@@ -21,6 +21,9 @@ async function scrape(register: promClient.Registry): Promise<Map<string, number
   return new Map(lines.map(line => [line.slice(0, line.lastIndexOf(' ')), Number(line.slice(line.lastIndexOf(' ')))]))
 }
 
+/** The text format escapes backslashes, which separate the parts of a Windows path. */
+const labelOf = (log: { directory: string }) => `log="${log.directory.replaceAll('\\', '\\\\')}"`
+
 /** The metric names in a file, without the _bucket suffix. */
 function namesIn(file: string): string[] {
   const found = readFileSync(fromRoot(file), 'utf8').match(/walrus_[a-z_]+/g) ?? []
@@ -43,7 +46,7 @@ describe('walrus-wal/prometheus', () => {
     await a.rotate()
     await new Promise(setImmediate)
     const series = await scrape(register)
-    const log = `log="${a.directory}"`
+    const log = labelOf(a)
     expect(series.get(`walrus_committed_entries_total{${log}}`)).toBe(3)
     expect(series.get(`walrus_commit_entries_bucket{le="5",${log}}`)).toBe(1)
     expect(series.get(`walrus_commit_entries_bucket{le="2",${log}}`)).toBe(0)
@@ -54,7 +57,7 @@ describe('walrus-wal/prometheus', () => {
     expect(series.get(`walrus_last_index{${log}}`)).toBe(3)
     expect(series.get(`walrus_status{${log},status="open"}`)).toBe(1)
     expect(series.get(`walrus_consumer_lag_entries{${log},consumer="mailer"}`)).toBe(2)
-    expect(series.get(`walrus_committed_entries_total{log="${b.directory}"}`)).toBe(0)
+    expect(series.get(`walrus_committed_entries_total{${labelOf(b)}}`)).toBe(0)
     await mailer.close()
     await a.deleteConsumer('mailer')
     expect([...(await scrape(register)).keys()].filter(name => name.includes('mailer'))).toEqual([])
@@ -77,8 +80,8 @@ describe('walrus-wal/prometheus', () => {
     await new Promise(setImmediate)
     const metrics = await scrape(register)
     for (const log of logs) {
-      expect(metrics.get(`walrus_last_index{log="${log.directory}"}`)).toBe(1)
-      expect(metrics.get(`walrus_committed_entries_total{log="${log.directory}"}`)).toBe(1)
+      expect(metrics.get(`walrus_last_index{${labelOf(log)}}`)).toBe(1)
+      expect(metrics.get(`walrus_committed_entries_total{${labelOf(log)}}`)).toBe(1)
       await log.close()
     }
   })
@@ -89,7 +92,7 @@ describe('walrus-wal/prometheus', () => {
     exportTo(wal, register, promClient)()
     register.clear()
     exportTo(wal, register, promClient)
-    expect((await scrape(register)).get(`walrus_last_index{log="${wal.directory}"}`)).toBe(0)
+    expect((await scrape(register)).get(`walrus_last_index{${labelOf(wal)}}`)).toBe(0)
     await wal.close()
   })
 

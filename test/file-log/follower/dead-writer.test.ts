@@ -13,7 +13,7 @@ import { systemClock } from '../../../src/util/clock.js'
 import { expectToolsAgreeAfterEach } from '../../helpers/agreement.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { closeAfterEach, openBytes } from '../../helpers/open-log.js'
-import { copyOpenLog, IS_WINDOWS } from '../../helpers/platform.js'
+import { copyOpenLog, IS_LINUX, IS_WINDOWS } from '../../helpers/platform.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { until } from '../../helpers/waiting.js'
 
@@ -230,8 +230,10 @@ describe('isLocked()', () => {
     const polling = (async () => {
       for (; isPolling; polls++) await isLocked(path)
     })()
+    // Only Linux has a table of locks. Other systems need a record that names this host.
+    const host = IS_LINUX ? 'here' : hostName()
     for (let i = 0; i < 20; i++) {
-      const held = await nodeFileSystem.lock(path, owner({ host: 'here' }))
+      const held = await nodeFileSystem.lock(path, owner({ host }))
       expect(held).toBeDefined()
       expect(await isLocked(path)).toBe(true)
       await held?.release()
