@@ -1,22 +1,10 @@
-/* Finds the records that a stream passes to `onInvalid`. */
+/* Finds the records that are too large to store, so that a stream can pass them to `onInvalid`. */
 import { type Attributes, attributeFlags, storedPayload } from '../codec/record/stored-payload.js'
 import type { SizeLimits } from '../core/backend.js'
 import { encodeHeaders } from '../core/entry.js'
-import { messageOf, WalError } from '../core/errors.js'
+import { WalError } from '../core/errors.js'
 import { MAX_SEQUENCE } from '../core/keys.js'
 import type { EntryInput } from '../core/types.js'
-
-const RECORD_ERRORS: readonly unknown[] = ['WAL_INVALID_ENTRY', 'WAL_ENTRY_TOO_LARGE', 'WAL_BATCH_TOO_LARGE']
-
-/** Returns the error for `onInvalid` if the record itself is at fault. Rethrows any other error. */
-export function recordError(thrown: unknown): WalError {
-  const code = (thrown as { code?: unknown } | undefined)?.code
-  if (RECORD_ERRORS.includes(code)) return thrown as WalError
-
-  // A number for a text() log, or as a key, is a TypeError for append(). In a stream, it is one more bad record.
-  if (code === 'ERR_INVALID_ARG_TYPE') return new WalError('WAL_INVALID_ENTRY', messageOf(thrown), { cause: thrown })
-  throw thrown
-}
 
 /**
  * Throws if the log would reject the batch for its size. The log's own check comes too late for `onInvalid`: a producer
