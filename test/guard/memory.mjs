@@ -48,14 +48,20 @@ const stopping = new AbortController()
 const following = Array.from({ length: TAILS }, async () => {
   for await (const chunk of wal.tail({ from: 'end', signal: stopping.signal }).chunks()) delivered += chunk.length
 }).map(tail => tail.catch(() => undefined))
-await pipeline(payloads(64 * MIB), wal.writable())
+
+async function writeAndReplay(bytes) {
+  await pipeline(payloads(bytes), wal.writable())
+  let replayed = 0
+  for await (const chunk of wal.replay().chunks()) replayed += chunk.length
+  return replayed
+}
+
+// Both phases do the same work, so that the fixed cost of a replay does not count as growth.
+await writeAndReplay(64 * MIB)
 results.afterFirstMb = peakMb()
-await pipeline(payloads(192 * MIB), wal.writable())
-let replayed = 0
-for await (const chunk of wal.replay().chunks()) replayed += chunk.length
+results.replayed = await writeAndReplay(192 * MIB)
 results.peakMb = peakMb()
 results.delivered = delivered / TAILS
-results.replayed = replayed
 stopping.abort()
 await Promise.all(following)
 
