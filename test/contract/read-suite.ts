@@ -200,6 +200,13 @@ export function readSuite(createFixture: FixtureFactory): void {
       expect(await collectIndexes(cursor)).toEqual([4, 5])
     })
 
+    test('replay() excludes entries appended after the call', async () => {
+      const wal = await openFilled(3)
+      const cursor = wal.replay()
+      await fill(wal, 2)
+      expect(await collectIndexes(cursor)).toEqual([1, 2, 3])
+    })
+
     test('replay() excludes entries committed after the call', async () => {
       const wal = await openFilled(3)
       wal.submit('accepted only')
