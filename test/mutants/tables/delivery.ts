@@ -189,8 +189,8 @@ export const DELIVERY: readonly Mutant[] = [
   {
     name: 'a run with orderBy uses the hint',
     file: 'src/consumers/concurrent.ts',
-    from: 'stored === undefined || !this.hasIndependentKeys',
-    to: 'stored === undefined',
+    from: 'return this.#scope.options.orderBy === undefined',
+    to: 'return true',
     suites: KEYS,
   },
   {
