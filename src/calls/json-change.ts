@@ -1,3 +1,5 @@
+import { isPlainObject } from '../util/plain-object.js'
+
 /**
  * Describes the first part of `value` that would differ after JSON.stringify() and JSON.parse(), or returns undefined.
  * The description starts with the path, as in `.when is an instance of Date`.
@@ -17,13 +19,6 @@ export function jsonChange(value: unknown, ancestors: object[] = []): string | u
   const change = Array.isArray(value) ? changeInArray(value, ancestors) : changeInObject(value, ancestors)
   ancestors.pop()
   return change
-}
-
-/** Also accepts an object without a prototype, and one from another realm, as under Jest. */
-export function isPlainObject(value: unknown): value is Record<string, unknown> {
-  if (typeof value !== 'object' || value === null) return false
-  const prototype = Object.getPrototypeOf(value)
-  return prototype === null || Object.getPrototypeOf(prototype) === null
 }
 
 function changeInArray(array: readonly unknown[], ancestors: object[]): string | undefined {

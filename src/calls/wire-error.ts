@@ -1,5 +1,6 @@
 import { isError, messageOf, WalError, type WalErrorCode } from '../core/errors.js'
-import { isPlainObject, jsonChange } from './json-change.js'
+import { isPlainObject } from '../util/plain-object.js'
+import { jsonChange } from './json-change.js'
 
 /** An error as JSON. */
 export interface WireError {

@@ -1,4 +1,5 @@
 import { builtin, types } from '../../util/builtins.js'
+import { isPlainObject } from '../../util/plain-object.js'
 
 /** The names that survive cloning, from StructuredSerializeInternal in the HTML standard. Any other becomes 'Error'. */
 const ERROR_NAMES = ['Error', 'EvalError', 'RangeError', 'ReferenceError', 'SyntaxError', 'TypeError', 'URIError']
@@ -31,12 +32,6 @@ export function cloneLoss(data: unknown): string | undefined {
     if (pending.length > pendingBefore) visited.add(value)
   }
   return undefined
-}
-
-/** Counting prototypes also recognizes plain objects from another realm (Jest, vm). */
-function isPlainObject(value: object): value is Record<string, unknown> {
-  const prototype: unknown = Object.getPrototypeOf(value)
-  return prototype === Object.prototype || prototype === null || Object.getPrototypeOf(prototype) === null
 }
 
 /** Whether V8 stores the internal content of the object, and none of its properties. */
