@@ -14,9 +14,9 @@ export const CALLS: readonly Mutant[] = [
   },
   {
     name: 'a call is sent again after the owner has crashed',
-    file: 'src/shared/calls.ts',
-    from: 'call.isAppend || call.isFunction',
-    to: 'call.isAppend',
+    file: 'src/shared/requests.ts',
+    from: 'request.isAppend || request.isFunction',
+    to: 'request.isAppend',
     suites: SHARED,
     tests: 'after a crash',
   },

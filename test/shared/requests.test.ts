@@ -1,55 +1,55 @@
 import { expect, it } from 'vitest'
 import type { Socket } from '../../src/file-system/local-socket.js'
-import { Calls } from '../../src/shared/calls.js'
+import { Requests } from '../../src/shared/requests.js'
 import { turns, walError } from '../helpers/waiting.js'
 
 /** Returns a function that returns everything sent so far. */
-function connect(calls: Calls): () => string {
+function connect(requests: Requests): () => string {
   const frames: Buffer[] = []
   const socket = { writable: true, on: () => undefined, write: (frame: Buffer) => frames.push(frame) }
-  calls.connected(socket as unknown as Socket, 1 << 27)
+  requests.connected(socket as unknown as Socket, 1 << 27)
   return () => Buffer.concat(frames).toString()
 }
 
 it("sends a stream's release after it has timed out, so that the owner frees its producer ids", async () => {
-  const calls = new Calls('/log', 1)
-  await walError(calls.call({ op: 'release', stream: 7 }), 'WAL_TIMEOUT')
-  const sent = connect(calls)
+  const requests = new Requests('/log', 1)
+  await walError(requests.send({ op: 'release', stream: 7 }), 'WAL_TIMEOUT')
+  const sent = connect(requests)
   await turns()
   expect(sent()).toContain('{"op":"release","stream":7}')
 })
 
 it('does not time out a call because the event loop of its own process was blocked', async () => {
-  const calls = new Calls('/log', 10)
-  connect(calls)
-  const appended = calls.call({ op: 'append', entries: [] })
+  const requests = new Requests('/log', 10)
+  connect(requests)
+  const appended = requests.send({ op: 'append', entries: [] })
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 30)
   for (let turn = 0; turn < 3; turn++) await new Promise(setImmediate)
-  calls.answer({ id: 1, value: 'stored' })
+  requests.answer({ id: 1, value: 'stored' })
   expect(await appended).toBe('stored')
 })
 
 it("times out a direct append while the log is paused, and a writable's chunk only after the pause", async () => {
-  const calls = new Calls('/log', 1)
-  connect(calls)
-  calls.setPaused(true)
+  const requests = new Requests('/log', 1)
+  connect(requests)
+  requests.setPaused(true)
   let isSettled = false
-  const chunk = calls.call({ op: 'append', entries: [], stream: 1, waits: true }).finally(() => (isSettled = true))
-  for (let i = 0; i < 2; i++) await walError(calls.call({ op: 'append', entries: [] }), 'WAL_OUTCOME_UNKNOWN')
-  expect([isSettled, calls.isUnresponsive]).toEqual([false, false])
-  calls.setPaused(false)
+  const chunk = requests.send({ op: 'append', entries: [], stream: 1, waits: true }).finally(() => (isSettled = true))
+  for (let i = 0; i < 2; i++) await walError(requests.send({ op: 'append', entries: [] }), 'WAL_OUTCOME_UNKNOWN')
+  expect([isSettled, requests.isUnresponsive]).toEqual([false, false])
+  requests.setPaused(false)
   await walError(chunk, 'WAL_OUTCOME_UNKNOWN')
 })
 
 it('sends the start of a burst at once, and the rest in order on the next event loop iteration', async () => {
-  const calls = new Calls('/log', 60_000)
-  const sent = connect(calls)
+  const requests = new Requests('/log', 60_000)
+  const sent = connect(requests)
   const sentIds = () => Array.from(sent().matchAll(/\[(\d+),\{"op"/g), ([, id]) => Number(id))
   const ids = Array.from({ length: 20 }, (_, i) => i + 1)
-  const answers = ids.map(() => calls.call({ op: 'end' }))
+  const answers = ids.map(() => requests.send({ op: 'end' }))
   expect(sentIds()).toEqual(ids.slice(0, 16))
   await turns()
   expect(sentIds()).toEqual(ids)
-  for (const id of ids) calls.answer({ id })
+  for (const id of ids) requests.answer({ id })
   await Promise.all(answers)
 })
