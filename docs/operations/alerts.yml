@@ -58,13 +58,16 @@ groups:
         annotations:
           summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} has growing lag'
           runbook: 'docs/operations/runbook.md#a-consumer-has-stopped'
+      # Limit this rule to the logs in which you delete keys, as in {log="customers"}. Others need no compact().
+      # The gauge starts at 0 in each process, so the rule looks back across restarts and changes of owner. If each
+      # instance has its own log, add `instance` to the labels.
       - alert: WalrusErasureOverdue
-        expr: 'walrus_erasure_lag_seconds > 7 * 86400'
-        for: 5m
+        expr: 'time() - max by (job, log) (max_over_time(walrus_compaction_timestamp_seconds[1d])) > 86400'
+        for: 6d
         labels:
           severity: ticket
         annotations:
-          summary: 'A deletion in {{ $labels.log }} has not been erased for a week'
+          summary: 'compact() has not completed in {{ $labels.log }} for about a week'
           runbook: 'docs/operations/runbook.md#erasure-is-overdue'
       - alert: WalrusSlowSync
         expr: 'histogram_quantile(0.99, rate(walrus_sync_duration_seconds_bucket[5m])) > 1'

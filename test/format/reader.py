@@ -102,8 +102,6 @@ class Manifest:
         self.epochs = [Epoch(data[at : at + 24]) for at in range(176, 176 + 24 * count, 24)]
         self.recovery_point = DurablePosition(self.epochs[-1], u64(data, 112), u64(data, 120), u64(data, 128))
         self.compacted_index = u64(data, 184 + 24 * count) if u32(data, 20) & 8 else 0
-        # None if it is not recorded, and 0 if no deletion is pending.
-        self.pending_deletion = u64(data, len(data) - 14) if u32(data, 20) & 32 else None
 
 
 def read_watermark(directory, log_id):
@@ -528,16 +526,6 @@ def check_durable_end(scanned, chain, positions):
 FORMATS = {1: BinarySegment, 2: NdjsonSegment}
 
 
-def check_pending_deletion(entries, manifest):
-    """The manifest must not hide a deletion that compaction has yet to apply."""
-    if manifest.pending_deletion is None:
-        return
-    deletions = (entry["index"] for entry in entries if "firstVersion" in entry)
-    oldest = next((index for index in deletions if index > manifest.compacted_index), None)
-    if oldest is not None and not 0 < manifest.pending_deletion <= oldest:
-        raise Corrupt(f"the manifest does not record the pending deletion at {oldest}")
-
-
 def read_segment_file(path):
     """The original bytes of a segment, and whether it is compressed. A sequential reader needs no block table."""
     with open(path, "rb") as file:
@@ -583,7 +571,6 @@ def read_log(directory):
     watermark = read_watermark(directory, manifest.log_id)
     check_durable_end(scanned, chain, [manifest.recovery_point] + ([watermark] if watermark else []))
     entries += scanned.entries
-    check_pending_deletion(entries, manifest)
     producers = chain[-1].producers()
     producers.update(scanned.producer_changes)
     producers = {name: sequence for name, sequence in producers.items() if sequence is not None}

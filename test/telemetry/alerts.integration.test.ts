@@ -36,7 +36,6 @@ const CASES: [alert: string, series: Record<string, string>][] = [
       'walrus_sync_duration_seconds_bucket{le="+Inf"}': '0+100x179',
     },
   ],
-  ['WalrusErasureOverdue', { walrus_erasure_lag_seconds: incident(700_000) }],
   ['WalrusFollowerBehind', { walrus_follower_unconfirmed_entries: incident(3) }],
   ['WalrusShipperFailed', { 'walrus_shipper_state{state="failed"}': incident(1) }],
   ['WalrusArchiveBehind', { walrus_shipper_lag_seconds: incident(600) }],
@@ -50,21 +49,41 @@ function promtool(command: 'test' | 'check', content: object): void {
 }
 
 it('has a case for every alert', () => {
-  expect(new Set(CASES.map(([alert]) => alert))).toEqual(new Set(readFileSync(RULES, 'utf8').match(/(?<=alert: )\w+/g)))
+  expect(new Set([...CASES.map(([alert]) => alert), 'WalrusErasureOverdue'])).toEqual(
+    new Set(readFileSync(RULES, 'utf8').match(/(?<=alert: )\w+/g)),
+  )
+})
+
+const firing = (minute: number, alerts: string[]) => ({
+  expr: 'count by (alertname) (ALERTS{alertstate="firing"})',
+  eval_time: `${minute}m`,
+  exp_samples: alerts.map(name => ({ labels: `{alertname="${name}"}`, value: 1 })),
 })
 
 it.each(CASES)('%s fires alone during the incident and resolves afterward', (alert, input) => {
-  const firing = (minute: number, alerts: string[]) => ({
-    expr: 'count by (alertname) (ALERTS{alertstate="firing"})',
-    eval_time: `${minute}m`,
-    exp_samples: alerts.map(name => ({ labels: `{alertname="${name}"}`, value: 1 })),
-  })
   const test = {
     interval: '1m',
     input_series: Object.entries(input).map(([series, values]) => ({ series, values })),
     promql_expr_test: [firing(55, []), firing(115, [alert]), firing(175, [])],
   }
   promtool('test', { rule_files: [RULES], tests: [test] })
+})
+
+// One sample per hour. The clock of promtool starts at 0, which the gauge uses for "never", so the log starts on day 1.
+const DAY = 86_400
+it.each([
+  ['has never completed', { a: '_x24 0+0x240' }, true],
+  ['completed once, before a restart', { a: `_x24 ${DAY}+0x5 0+0x234` }, true],
+  ['completed on day 5, shortly before a restart', { a: `_x24 0+0x95 ${5 * DAY} _ 0+0x140` }, false],
+  ['completed on day 5 in another worker', { a: '_x24 0+0x240', b: `_x120 ${5 * DAY}+0x2` }, false],
+])('WalrusErasureOverdue on day 9, if compact() %s', (_, instances, fires) => {
+  const input_series = Object.entries(instances).map(([instance, values]) => ({
+    series: `walrus_compaction_timestamp_seconds{instance="${instance}"}`,
+    values,
+  }))
+  const promql_expr_test = [firing(6 * 1440, []), firing(9 * 1440, fires ? ['WalrusErasureOverdue'] : [])]
+  const test = { interval: '1h', input_series, promql_expr_test }
+  promtool('test', { rule_files: [RULES], evaluation_interval: '1h', tests: [test] })
 })
 
 it('uses valid PromQL in the dashboard', () => {

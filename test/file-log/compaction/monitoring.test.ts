@@ -1,0 +1,36 @@
+import { expect, it } from 'vitest'
+import { decodeManifest, encodeManifest } from '../../../src/codec/metadata/manifest.js'
+import { readManifest } from '../../../src/segments/catalog/load.js'
+import { readGauges } from '../../../src/telemetry/metrics/gauges.js'
+import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'
+
+const track = closeAfterEach()
+
+it('reports when compact() last left no deletion for later, and 0 until then', async () => {
+  const clock = new ManualClock()
+  const wal = track(await openLog(new SimulatedFileSystem(), { clock }))
+  const gauge = () => readGauges(wal).find(({ name }) => name === 'walrus_compaction_timestamp_seconds')?.value
+  const consumer = wal.consumer('mailer')
+  await consumer.checkpoint(await wal.append('SECRET', { key: 'a' }))
+  const deletion = await wal.deleteKey('a', 'tombstone')
+  clock.advance(1000)
+
+  expect((await wal.compact()).heldBy).toHaveLength(1)
+  await wal.compact({ upTo: deletion - 1 })
+  expect(gauge()).toBe(0)
+
+  await consumer.checkpoint(deletion)
+  await wal.compact()
+  expect(gauge()).toBe(clock.now() / 1000)
+})
+
+it.each([undefined, 'ab'.repeat(16)])('ignores the reserved field of a manifest (copy id %s)', async copyId => {
+  const fs = new SimulatedFileSystem()
+  track(await openLog(fs))
+  const manifest = { ...(await readManifest(fs, directory)), ...(copyId && { copyId }) }
+  const bytes = Buffer.concat([encodeManifest(manifest), Buffer.alloc(14, 1)])
+  bytes.writeUInt32LE(bytes.readUInt32LE(20) | 32, 20)
+  expect(decodeManifest(bytes)).toEqual(manifest)
+})
