@@ -4,7 +4,8 @@ import { isUtf8 } from 'node:buffer'
 import { inspect } from 'node:util'
 import { decodeData } from '../codec/encodings/encoding.js'
 import { jsonLoss } from '../codec/encodings/json-loss.js'
-import type { Encoding, Entry } from '../core/types.js'
+import type { AllFields } from '../core/entry.js'
+import type { Encoding, Entry, EntryMetadata } from '../core/types.js'
 
 export type PayloadEncoding = Encoding<never, unknown>
 
@@ -50,11 +51,19 @@ function fitsJson(value: unknown): boolean {
  */
 export function entryJson(entry: Entry<Buffer>, encoding: PayloadEncoding): string {
   const { index, term, timestamp, checksum, transactionId, key, version, firstVersion, headers } = entry
-  let line = `{"index":${index},"term":${term},"timestamp":${timestamp},"checksum":${checksum}`
-  if (transactionId !== undefined) line += `,"transactionId":${JSON.stringify(transactionId)}`
-  if (key !== undefined) line += `,"key":${JSON.stringify(key)},"version":${version}`
-  if (firstVersion !== undefined) line += `,"firstVersion":${firstVersion}`
-  if (headers !== undefined) line += `,"headers":${JSON.stringify(headers)}`
+  const metadata: AllFields<EntryMetadata> = {
+    index,
+    term,
+    timestamp,
+    checksum,
+    transactionId,
+    key,
+    version,
+    firstVersion,
+    headers,
+  }
+  let line = JSON.stringify(metadata).slice(0, -1)
+
   const payload = payloadText(entry, encoding)
   let isExact = payload !== undefined && !needsDecoding(encoding)
   if (payload?.kind === 'json') {
