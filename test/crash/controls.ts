@@ -19,17 +19,14 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'file fsync does nothing',
     edits: [
-      {
-        file: 'src/testing/simulated.js',
-        from: 'ignoresSync: options.ignoreSync === true',
-        to: 'ignoresSync: true',
-      },
+      { file: 'src/testing/simulation/file.js', from: 'file?.writeThrough(', to: 'file?.write(' },
+      { file: 'src/testing/simulation/file.js', from: 'file.sync(before)', to: '' },
     ],
     args: crash(),
   },
   {
     name: 'directory fsync does nothing',
-    edits: [{ file: 'src/testing/simulated.js', from: 'if (!this.#options.ignoreDirectorySync)', to: 'if (!disk)' }],
+    edits: [{ file: 'src/testing/simulated.js', from: 'disk.syncDirectory(id, before)', to: '' }],
     args: crash(),
   },
   {

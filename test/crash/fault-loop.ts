@@ -1,5 +1,4 @@
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import type { ArmedFault } from '../../src/testing/simulation/faults.js'
 import { Random } from '../../src/testing/simulation/random.js'
 import { seedRandomBytes } from './determinism.js'
 import type { Scenario } from './explorer.js'
@@ -134,7 +133,7 @@ export class FaultLoop {
     return fired > 0
   }
 
-  #traceFaults(fs: SimulatedFileSystem, armed: ArmedFault): void {
+  #traceFaults(fs: SimulatedFileSystem, armed: { readonly fired: number }): void {
     const { slow } = fs
     let traced = 0
     fs.slow = operation => {

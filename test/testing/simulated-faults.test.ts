@@ -274,28 +274,6 @@ describe('a full disk', () => {
   })
 })
 
-describe('a disk that ignores fsync', () => {
-  test('loses fsynced data and O_DSYNC writes with ignoreSync', async () => {
-    const fs = new SimulatedFileSystem({ ignoreSync: true })
-    await durableFile(fs, 'abc')
-    const file = await fs.open('/b', 'create', { dsync: true })
-    await file.write(Buffer.from(new ArrayBuffer(BLOCK)), 0, BLOCK, 0)
-    await fs.syncDirectory('/')
-    const after = fs.crash({ seed: 0 })
-    expect((await after.list('/')).sort()).toEqual(['a', 'b'])
-    expect(after.contents('/a')).toHaveLength(0)
-    expect(after.contents('/b')).toHaveLength(0)
-    await durableFile(after, 'abc', '/c')
-    expect(after.crash({ seed: 0 }).contents('/c')).toHaveLength(0)
-  })
-
-  test('loses directory entries with ignoreDirectorySync', async () => {
-    const fs = new SimulatedFileSystem({ ignoreDirectorySync: true })
-    await durableFile(fs, 'abc')
-    expect(await fs.crash({ seed: 0 }).list('/')).toEqual([])
-  })
-})
-
 describe('misuse detection', () => {
   test('rejects a buffer that changes during its write', async () => {
     const fs = new SimulatedFileSystem()

@@ -26,5 +26,4 @@ export interface FileHost {
   performSync<T>(call: Call, effect: Effect<T>): T
   nextSequence(): number
   freeBytes(): number
-  readonly ignoresSync: boolean
 }
