@@ -1,5 +1,6 @@
 /**
  * The web inspector, for mounting in an HTTP server.
+ * @experimental
  * @module walrus-wal/inspector
  */
 

@@ -33,6 +33,7 @@ const HEADERS = {
  * loopback connections. It does not keep the process alive.
  *
  * @throws WAL_INVALID_OPTION, or TypeError for an argument of the wrong type.
+ * @experimental
  */
 export function inspectorFor(wal: WalReader<unknown>, options: InspectorOptions = {}): Inspector {
   checkArgument('inspectorFor()', 'wal', wal, rules.localLog)

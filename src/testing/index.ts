@@ -1,5 +1,5 @@
 /**
- * An in-memory log and a simulated file system for tests.
+ * An in-memory log and a simulated file system for tests. All but `openMemoryWal()` is experimental.
  * @module walrus-wal/testing
  */
 

@@ -29,7 +29,7 @@ export function entryFieldsSuite(createFixture: FixtureFactory): void {
 
       wal = await fixture.open()
       await importWith(value)
-      await expect(importWith(other)).rejects.toEqual(walError('WAL_MISMATCH'))
+      await walError(importWith(other), 'WAL_MISMATCH')
       expect(await collectEntries(wal.replay())).toMatchObject([{ [name]: value }, { [name]: other }])
     })
   })
