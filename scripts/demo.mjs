@@ -1,0 +1,18 @@
+// Runs the first example. It is bundled straight from src/, so that it waits for neither the inspector nor the declarations.
+import { spawnSync } from 'node:child_process'
+import { cpSync } from 'node:fs'
+import { resolve } from 'node:path'
+
+console.log('Building examples/01-flights.ts, which imports 20,000 flights and is killed on the way...')
+const { build } = await import('rolldown')
+await build({
+  input: 'examples/01-flights.ts',
+  platform: 'node',
+  external: [/^(?!walrus-wal$|examples\/|[A-Za-z]:)[@\w]/, './load-readable-stream.cjs'],
+  makeAbsoluteExternalsRelative: false,
+  resolve: { alias: { 'walrus-wal': resolve('src/index.ts') } },
+  output: { dir: 'build/demo', codeSplitting: false },
+})
+cpSync('src/streams/load-readable-stream.cjs', 'build/demo/load-readable-stream.cjs')
+
+process.exitCode = spawnSync(process.execPath, ['build/demo/01-flights.js'], { stdio: 'inherit' }).status ?? 1
