@@ -1,4 +1,5 @@
 # Publishes a tagged version with provenance. This workflow has never run.
+# It cannot publish the first version, because npm trusts a publisher only for an existing package. See CONTRIBUTING.md.
 name: release
 on:
   push:
@@ -31,4 +32,7 @@ jobs:
       # npm rejects a provenance statement unless package.json names the repository that built it.
       - run: npm pkg set repository.type=git "repository.url=git+$GITHUB_SERVER_URL/$GITHUB_REPOSITORY.git"
       - run: npm ci --ignore-scripts
-      - run: npm publish --provenance
+      - name: Publish a prerelease as "next", and any other version as "latest"
+        run: |
+          if [[ $GITHUB_REF_NAME == *-* ]]; then tag=next; else tag=latest; fi
+          npm publish --provenance --tag "$tag"
