@@ -3,9 +3,15 @@ import { expect, it } from 'vitest'
 const { resultTable } = await import(new URL('../bench/lib/report.mjs', import.meta.url).href)
 
 it.each([
-  ['entries/s', { SQLite: [1000, 2000], LMDB: [500, 1000], LevelDB: [4000, 8000] }, '1K–2K | LevelDB: 4K–8K | 2'],
-  ['ms', { SQLite: [1000, 2000], LMDB: [5000, 10_000], LevelDB: [4000, 8000] }, '1K–2K | LevelDB: 4K–8K | 2'],
-  ['ms', { SQLite: [8000, 16_000] }, '8K–16K |  | 0.25'],
+  [
+    'entries/s',
+    { SQLite: [1000, 2000], LMDB: [500, 1000], LevelDB: [4000, 8000] },
+    '1K–2K | LevelDB: 4K–8K | 2× slower',
+  ],
+  ['ms', { SQLite: [1000, 2000], LMDB: [5000, 10_000], LevelDB: [4000, 8000] }, '1K–2K | LevelDB: 4K–8K | 2× slower'],
+  ['ms', { SQLite: [8000, 16_000] }, '8K–16K |  | **4× faster**'],
+  ['ms', { SQLite: [2020, 4040] }, '2K–4K |  | the same'],
+  ['MiB', { SQLite: [1000, 2000] }, '1K–2K |  | 2× more'],
 ])('prints the paired ratio to the best peer: %s, %j', (unit, peers, cells) => {
   const table = resultTable([{ title: 'Row', unit, samples: { 'walrus-wal': [2000, 4000], ...peers } }], {
     isBrief: true,
