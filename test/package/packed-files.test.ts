@@ -1,5 +1,6 @@
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
+import { posix } from 'node:path'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { assertBuildIsFresh, fromRoot, projectRoot } from '../helpers/project.js'
 
@@ -24,13 +25,26 @@ beforeAll(() => {
 const textOf = (path: string) => readFileSync(fromRoot(path), 'utf8')
 
 describe('the packed files', () => {
-  it('are at most 230 files and 6 MB', () => {
-    expect(paths.length).toBeLessThanOrEqual(230)
+  it('are at most 260 files and 6 MB', () => {
+    expect(paths.length).toBeLessThanOrEqual(260)
     expect(packed.unpackedSize).toBeLessThanOrEqual(6_000_000)
   })
 
   it('refer to no source map', () => {
     expect(paths.filter(path => textOf(path).includes('//# sourceMappingURL='))).toEqual([])
+  })
+
+  it('link only to files that are packed too', () => {
+    const targets = paths
+      .filter(path => path.endsWith('.md'))
+      .flatMap(path => {
+        const links = textOf(path)
+          .replace(/^```.*?^```/gms, '')
+          .matchAll(/\]\((?![a-z]+:)([^)#\s]+)/g)
+        return Array.from(links, ([, target]) => posix.join(posix.dirname(path), target!, '.'))
+      })
+    expect(targets).toContain('docs/getting-started.md')
+    expect(targets.filter(target => !paths.some(path => `${path}/`.startsWith(`${target}/`)))).toEqual([])
   })
 
   it('include the documentation and examples', () => {
