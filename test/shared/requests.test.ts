@@ -7,7 +7,7 @@ import { turns, walError } from '../helpers/waiting.js'
 function connect(requests: Requests): () => string {
   const frames: Buffer[] = []
   const socket = { writable: true, on: () => undefined, write: (frame: Buffer) => frames.push(frame) }
-  requests.connected(socket as unknown as Socket, 1 << 27)
+  requests.connected(socket as unknown as Socket, 1 << 27, 0)
   return () => Buffer.concat(frames).toString()
 }
 

@@ -1,5 +1,5 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import { canAppend } from '../../core/internals.js'
+import { canAppend, internalsOf } from '../../core/internals.js'
 import type { DropInfo, WalEvents, WalReader } from '../../core/types.js'
 import { checkArgument, rules } from '../../core/validate.js'
 import { METRICS, type MetricName } from './list.js'
@@ -32,11 +32,15 @@ export function recordEvents(wal: WalReader<unknown>, { observe, count }: Metric
     drop: ({ firstIndex, lastIndex }: DropInfo) => count('walrus_dropped_entries_total', lastIndex - firstIndex + 1),
     fail: () => count('walrus_failures_total', 1),
   } as const
+  const onRefusal = () => count('walrus_refused_calls_total', 1)
+  const refusalListeners = internalsOf(wal)?.served?.refusalListeners
+  refusalListeners?.add(onRefusal)
   wal.on('commit', onCommit)
   for (const [event, listener] of Object.entries(counters)) wal.on(event as keyof typeof counters, listener)
   // A follower must not report the syncs of a writer in the same process.
   if (canAppend(wal)) subscribe('walrus:sync', onSync)
   return () => {
+    refusalListeners?.delete(onRefusal)
     wal.off('commit', onCommit)
     for (const [event, listener] of Object.entries(counters)) wal.off(event as keyof typeof counters, listener)
     unsubscribe('walrus:sync', onSync)
