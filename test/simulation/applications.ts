@@ -1,0 +1,27 @@
+import { delivery } from './delivery/application.js'
+import { Random } from './random.js'
+import { type Application, Run, type RunOptions, type Scenario } from './run.js'
+
+const APPLICATIONS: Record<string, Application<object>> = {
+  delivery,
+}
+
+export function applicationOf(name: string): Application<object> {
+  if (Object.hasOwn(APPLICATIONS, name)) return APPLICATIONS[name]!
+  throw new TypeError(`The applications are ${Object.keys(APPLICATIONS).join(', ')}`)
+}
+
+export function generate(seed: number, application = chooseApplication(seed)): Scenario {
+  const plan = applicationOf(application).generate(new Random(seed))
+  // A generated scenario must equal its stored form, which has no undefined values.
+  return JSON.parse(JSON.stringify({ application, seed, ...plan }))
+}
+
+function chooseApplication(seed: number): string {
+  const names = Object.entries(APPLICATIONS).flatMap(([name, { weight }]) => Array<string>(weight).fill(name))
+  return new Random(~seed).pick(...names)
+}
+
+export function simulate(scenario: Scenario, options: RunOptions = {}): Promise<Run> {
+  return new Run(options).execute(applicationOf(scenario.application), scenario)
+}

@@ -1,0 +1,79 @@
+// A call or a run rejects only with an error that the world explains.
+import { HttpError } from '../../../../src/http/index.js'
+import type { WalError } from '../../../../src/index.js'
+import { allows } from '../../exceptions.js'
+import { withoutValues } from '../../run.js'
+import { type Consumer, SinkError } from '../consumer.js'
+import type { Operation, Service } from '../service.js'
+
+export function watchErrors(service: Service): void {
+  service.on('rejection', (operation, error) => {
+    if (!explainsRejection(service, operation, error))
+      service.run.alarm(`error:${operation.name}:${error.code}:${withoutValues(error.message)}`, error.message)
+  })
+
+  for (const consumer of service.consumers) {
+    consumer.on('failure', error => {
+      if (!explainsFailure(service, consumer, error))
+        consumer.alarm(`error:run:${error.code}:${withoutValues(error.message)}`, error.message)
+    })
+  }
+}
+
+function explainsRejection(service: Service, { name, startedAt, expected }: Operation, { code }: WalError): boolean {
+  if (expected.includes(code)) return true
+  const { retention, reserveBytes } = service.plan.wal
+  const wasCut = service.cutAt >= startedAt
+
+  switch (code) {
+    case 'WAL_CLOSED':
+      return !service.isUp
+    case 'WAL_NO_SPACE': {
+      // The default reserve exists for these calls. A restored or copied log has had no chance to create one.
+      const usesReserve = ['open', 'truncateBefore'].includes(name) && !reserveBytes && service.directory === '/log'
+      const isFull = service.wasDiskFull(startedAt) || allows('pausedLog', retention?.maxBytes !== undefined)
+      return isFull && !usesReserve
+    }
+    case 'WAL_IO':
+    case 'WAL_CORRUPT': {
+      const needsNoOldEntry = ['open', 'close', 'append'].includes(name)
+      return allows('damagedEntry', service.damagedUntil > startedAt && !needsNoOldEntry)
+    }
+    case 'WAL_INVALID_ENTRY':
+      return allows('undecodableEntry', name === 'command' && service.badDecoder.until > startedAt)
+    case 'WAL_TRUNCATED':
+      // A command cannot load a key whose first entries retention has deleted.
+      return wasCut || name === 'command' || (name === 'backup' && service.truncatedBefore > 0)
+    case 'WAL_BACKPRESSURE':
+    case 'WAL_INDEX_OUT_OF_RANGE':
+      return wasCut
+    default:
+      return false
+  }
+}
+
+function explainsFailure(service: Service, { plan, runStartedAt, timeoutMs }: Consumer, error: WalError): boolean {
+  if (error instanceof SinkError || error instanceof HttpError)
+    return allows('stopPolicy', plan.policy === 'stop') || allows('failedOnLost', plan.onLost === 'sink')
+
+  switch (error.code) {
+    case 'WAL_TIMEOUT':
+      return allows('stopPolicy', plan.policy === 'stop' && timeoutMs !== undefined)
+    case 'WAL_TRUNCATED':
+      return allows('missingEntries', error.lost === 'before' ? plan.onLost === undefined : service.cutAt >= 0)
+    case 'WAL_IO':
+    case 'WAL_CORRUPT':
+      return allows('damagedEntry', service.damagedUntil > runStartedAt)
+    case 'WAL_INVALID_ENTRY':
+      return allows('undecodableEntry', service.badDecoder.until > runStartedAt)
+    case 'WAL_NO_SPACE': {
+      const hasNoReserve = plan.isOnFollower || service.plan.wal.reserveBytes !== undefined
+      const checkpointFails = allows('fullDisk', Boolean(hasNoReserve) && service.wasDiskFull(runStartedAt))
+      return checkpointFails || allows('storageError', plan.appends === true)
+    }
+    case 'WAL_BACKPRESSURE':
+      return plan.appends === true && service.cutAt >= runStartedAt
+    default:
+      return false
+  }
+}

@@ -1,0 +1,93 @@
+// health() fails when nothing moves, and passes when all is well.
+import { allows } from '../../exceptions.js'
+import { withoutValues } from '../../run.js'
+import { clock, SECOND, since } from '../../time.js'
+import type { Consumer } from '../consumer.js'
+import { describe, SAMPLE_INTERVAL_MS } from '../sample.js'
+import type { Service } from '../service.js'
+import { MAX_REJECTIONS_IN_ROW } from './safety.js'
+
+/** The default `stallTimeoutMs`, and time for the samples to notice. */
+const STALL_MS = 90 * SECOND
+
+export function watchHealth(service: Service): void {
+  service.on('sample', ({ ok }) => {
+    if (ok && service.wal.status !== 'open') service.run.alarm(`health:passes-while-${service.wal.status}`)
+  })
+  service.on('rest', ({ ok, reasons: [reason] }) => {
+    if (!ok) service.run.alarm(`health:fails-after-healing:${withoutValues(reason).slice(0, 32)}`, reason)
+  })
+
+  for (const consumer of service.consumers) {
+    failsWhileStuck(consumer)
+    failsWhileSinkRejectsEverything(consumer)
+    passesWhileWell(consumer)
+    if (consumer.readsStatus) passesWhileThrottled(consumer)
+  }
+}
+
+/** "Consumer c0 is retrying: ..." becomes "retrying". */
+const kindOf = (complaint: string) => complaint.split(/[ :]/)[3]
+
+function failsWhileStuck(consumer: Consumer): void {
+  let idleAt = 0
+  consumer.on('request', ({ messages }) => {
+    if (allows('crash', !messages.every(message => consumer.ledger.owes(message)))) idleAt = clock.now
+  })
+
+  consumer.on('sample', sample => {
+    const { owed, complaints, info } = sample
+    if (owed.length === 0 || consumer.handle === undefined) idleAt = clock.now
+    const stuckMs = since(consumer.progressAt, consumer.runStartedAt, idleAt)
+    if (complaints.length > 0 || stuckMs <= STALL_MS + (consumer.plan.options.lingerMs ?? 0)) return
+
+    const retrying = new Set(info?.retries?.map(({ key, index }) => key ?? index))
+    const onlyRetryingKeysWait = owed.every(
+      ({ key, index, createdAt }) => retrying.has(key ?? index!) || since(createdAt) < STALL_MS + consumer.maxDelayMs,
+    )
+    if (!allows('retryingKeys', consumer.isConcurrent && onlyRetryingKeysWait))
+      consumer.alarm('health:passes-while-stuck', describe(sample))
+  })
+}
+
+function failsWhileSinkRejectsEverything(consumer: Consumer): void {
+  const { wholeBatches, concurrency = 0 } = consumer.plan.options
+  consumer.on('sample', sample => {
+    if (consumer.handle === undefined || allows('wholeBatches', wholeBatches === true)) return
+    if (consumer.rejectionsInRow.length > MAX_REJECTIONS_IN_ROW + concurrency && sample.complaints.length === 0)
+      consumer.alarm('health:passes-while-rejected', describe(sample))
+  })
+}
+
+function passesWhileWell(consumer: Consumer): void {
+  consumer.on('sample', sample => {
+    const [complaint] = sample.complaints
+    if (complaint === undefined || consumer.handle === undefined) return
+    if (allows('rejectionLimit', consumer.rejectionsInRow.length >= MAX_REJECTIONS_IN_ROW)) return
+
+    const isWorking = sample.owed.length === 0 || since(consumer.progressAt) < SAMPLE_INTERVAL_MS
+    const calmMs = since(consumer.troubleAt, consumer.faultAt, consumer.runStartedAt)
+    if (isWorking && calmMs > 30 * SECOND + consumer.longestPauseMs)
+      consumer.alarm(`health:fails-while-well:${kindOf(complaint)}`, describe(sample))
+
+    const isRecent = (time: number) => since(time) < 20 * SECOND
+    const isDelivering =
+      isRecent(consumer.deliveredAt) && [...consumer.inFlight].every(call => isRecent(call.startedAt))
+    if (sample.info?.stalledMs && isDelivering && !sample.isObstructed && since(consumer.troubleAt) > 70 * SECOND)
+      consumer.alarm('health:stalled-while-delivering', describe(sample))
+  })
+}
+
+/** A sink that is only slow or limited, and says so, is no reason to page anyone for minutes. */
+function passesWhileThrottled(consumer: Consumer): void {
+  const { sink } = consumer
+  let failingSamples = 0
+  consumer.on('sample', sample => {
+    const [complaint] = sample.complaints
+    const isSilent = sink.faults.some(fault => fault.kind === 'rate' && !fault.sendsRetryAfter)
+    const isThrottled = sink.hasOnly('size', 'slow', 'rate') && !isSilent && !sample.isObstructed
+    const isDelivering = since(consumer.deliveredAt) < SAMPLE_INTERVAL_MS
+    failingSamples = isThrottled && isDelivering && complaint !== undefined ? failingSamples + 1 : 0
+    if (failingSamples > 12) consumer.alarm(`health:fails-while-delivering:${kindOf(complaint!)}`, describe(sample))
+  })
+}

@@ -1,0 +1,181 @@
+// Whatever can move does move: deliveries, appends, and every call of the API.
+import { allows } from '../../exceptions.js'
+import { after, clock, MINUTE, SECOND, since } from '../../time.js'
+import type { Consumer } from '../consumer.js'
+import type { Message } from '../model.js'
+import { describe, SAMPLE_INTERVAL_MS } from '../sample.js'
+import type { Service } from '../service.js'
+import { isCalm } from './safety.js'
+
+const CALL_TIMEOUT_MS = 200 * SECOND
+
+export function watchLiveness(service: Service): void {
+  everyCallSettles(service)
+  pausesOnlyForAHolder(service)
+
+  for (const consumer of service.consumers) {
+    neverStalls(consumer)
+    neverCrawls(service, consumer)
+    drains(service, consumer)
+    catchesUp(service, consumer)
+    if (consumer.isConcurrent) noKeyWaitsBesideAFreeSlot(consumer)
+  }
+}
+
+/** The kinds of the sink's faults, for the name of an alarm. */
+export const faultKinds = ({ sink }: Consumer) => [...new Set(sink.faults.map(({ kind }) => kind))].sort().join('+')
+
+/** Calls `listener` whenever the model cannot tell which entries the consumer is working on. */
+function onUnknownWork(consumer: Consumer, listener: () => void): void {
+  consumer.on('run', listener).on('failure', listener)
+  consumer.on('request', ({ messages }) => {
+    // A repeated entry takes its turn like any other, and can block its lane.
+    const isRepeat = messages.some(message => !consumer.ledger.owes(message))
+    if (allows('crash', isRepeat)) listener()
+  })
+}
+
+function everyCallSettles(service: Service): void {
+  let pausedAt = 0
+  function check(): void {
+    after(SAMPLE_INTERVAL_MS, check)
+    if (service.wal?.status === 'paused') pausedAt = clock.now
+    for (const { name, startedAt } of service.pending) {
+      const waitsFrom = allows('pausedLog', name !== 'close') ? Math.max(pausedAt, startedAt) : startedAt
+      if (since(waitsFrom, service.disk.fullUntil) > CALL_TIMEOUT_MS) service.run.alarm(`liveness:call-hangs:${name}`)
+    }
+  }
+  check()
+}
+
+function pausesOnlyForAHolder(service: Service): void {
+  const { run, consumers } = service
+  let excusedAt = 0
+  service.on('open', () => (excusedAt = clock.now))
+
+  service.on('sample', ({ status, reasons }) => {
+    if (status === 'failed') run.alarm('liveness:log-failed', reasons[0])
+    if (status !== 'paused' || mayPause()) excusedAt = clock.now
+    else if (since(excusedAt) > 75 * SECOND) run.alarm('liveness:paused-without-holder', reasons[0])
+  })
+
+  service.on('rejection', ({ name }, { code, message }) => {
+    const isAllWell = service.backupsRunning === 0 && consumers.every(consumer => isCalm(service, consumer))
+    if (name === 'append' && code === 'WAL_NO_SPACE' && isAllWell) run.alarm('liveness:full-while-all-is-well', message)
+  })
+
+  function mayPause(): boolean {
+    const isHolder = (name: string, lagEntries: number) => service.consumer(name).isHeld && lagEntries > 0
+    const hasHolder = service.wal.consumers().some(({ name, lagEntries }) => isHolder(name, lagEntries))
+    return (
+      allows('fullDisk', service.wasDiskFull()) ||
+      allows('backupHoldsSpace', service.backupsRunning > 0) ||
+      allows('pausedLog', hasHolder && service.plan.wal.retention?.whenFull !== 'drop-oldest')
+    )
+  }
+}
+
+function neverStalls(consumer: Consumer): void {
+  const { sink } = consumer
+  let excusedAt = 0
+  onUnknownWork(consumer, () => (excusedAt = clock.now))
+
+  consumer.on('sample', sample => {
+    if (!sample.mustProgress) excusedAt = clock.now
+    // A chunk is halved until it gets through, and a call can be unlucky several times.
+    const needsLuck = consumer.isConcurrent ? sink.has('flaky', 'rate') : sink.faults.length > 0
+    const attemptMs = consumer.longestPauseMs + (sink.has('hang', 'slow') ? (consumer.timeoutMs ?? 0) : 0)
+    if (since(consumer.progressAt, excusedAt) > MINUTE + (needsLuck ? 12 : 2) * attemptMs)
+      consumer.alarm(`liveness:stall:${faultKinds(consumer)}`, describe(sample))
+  })
+}
+
+/** With a backlog, a consumer delivers at least a twentieth of what its sink would take. */
+function neverCrawls(service: Service, consumer: Consumer): void {
+  const { ledger, totals } = consumer
+  let window: { startedAt: number; settled: number; backlog: number; possible: number } | undefined
+  onUnknownWork(consumer, () => (window = undefined))
+
+  consumer.on('sample', sample => {
+    const backlog = sample.deliverable.reduce((sum, message) => sum + ledger.laneOf(message).length, 0)
+    if (!sample.mustProgress || backlog < 20) return void (window = undefined)
+    if (window === undefined)
+      return void (window = { startedAt: clock.now, settled: totals.settled, backlog, possible: 0 })
+
+    window.possible += SAMPLE_INTERVAL_MS * entriesPerMs(service, consumer)
+    if (since(window.startedAt) < 4 * MINUTE + 2 * consumer.longestPauseMs) return
+    const settled = totals.settled - window.settled
+    const detail = `settled ${settled} of ${Math.round(window.possible)} possible, ${describe(sample)}`
+    if (settled > 0 && settled < Math.min(window.possible / 20, window.backlog))
+      consumer.alarm(`liveness:crawl:${faultKinds(consumer)}`, detail)
+    window = undefined
+  })
+}
+
+/** The rate of a plain loop that makes one modest request at a time. */
+function entriesPerMs(service: Service, { plan, sink, isConcurrent }: Consumer): number {
+  const { chunkMaxEntries = 8, chunkMaxBytes } = plan.options
+  let entries = isConcurrent || plan.isStepwise || chunkMaxBytes !== undefined ? 1 : Math.min(8, chunkMaxEntries)
+  for (const fault of sink.faults) if (fault.kind === 'size') entries = Math.min(entries, fault.maxEntries)
+
+  let requestMs = plan.sinkLatencyMs + 4 * (service.plan.diskLatencyMs ?? 0)
+  for (const fault of sink.faults) if (fault.kind === 'slow') requestMs += fault.msPerEntry * entries
+  for (const fault of sink.faults) if (fault.kind === 'rate') requestMs = Math.max(requestMs, fault.intervalMs)
+  return entries / requestMs
+}
+
+/** A key whose entry the sink would accept gets a call, whatever the other keys do. */
+function noKeyWaitsBesideAFreeSlot(consumer: Consumer): void {
+  const { plan, inFlight } = consumer
+  const slots = plan.options.concurrency!
+  const triedAt = new Map<Message, number>()
+  let waitingSince = new Map<Message, number>()
+  let throttledUntil = 0
+
+  onUnknownWork(consumer, () => waitingSince.clear())
+  consumer.on('reply', ({ messages }, { retryAfterMs = 0 }) => {
+    triedAt.set(messages[0]!, clock.now)
+    if (allows('retryAfterPausesRun', plan.policy === 'http'))
+      throttledUntil = Math.max(throttledUntil, retryAfterMs && clock.now + Math.max(retryAfterMs, consumer.maxDelayMs))
+  })
+
+  consumer.on('sample', sample => {
+    const previous = waitingSince
+    waitingSince = new Map()
+    const { info } = sample
+    if (consumer.handle === undefined || info?.state === 'stopped' || sample.isObstructed) return
+    if (allows('keyLimit', info?.pausedBy !== undefined) || allows('stopPolicy', plan.policy === 'stop')) return
+
+    const running = new Set([...inFlight].map(({ messages }) => messages[0]))
+    for (const message of sample.deliverable) {
+      const isRetry = triedAt.has(message)
+      const hasSlot = inFlight.size < slots && !allows('retrySlots', isRetry && inFlight.size >= slots >> 1)
+      if (!hasSlot || running.has(message)) continue
+
+      waitingSince.set(message, previous.get(message) ?? clock.now)
+      const waitedMs = since(waitingSince.get(message)!, triedAt.get(message) ?? 0, throttledUntil)
+      if (waitedMs > 40 * SECOND + (isRetry ? consumer.longestPauseMs : 0))
+        consumer.alarm('liveness:key-waits-beside-free-slot', `entry ${message.index}, ${describe(sample)}`)
+    }
+  })
+}
+
+function drains(service: Service, consumer: Consumer): void {
+  let calledAt = -Infinity
+  consumer.on('request', () => (calledAt = clock.now)).on('reply', () => (calledAt = clock.now))
+  consumer.on('drainTimeout', startedAt => {
+    const isIdle = consumer.inFlight.size === 0 && calledAt < startedAt
+    if (isIdle && !allows('fullDisk', service.wasDiskFull())) consumer.alarm('liveness:drain-hangs')
+  })
+}
+
+function catchesUp(service: Service, consumer: Consumer): void {
+  service.on('caughtUp', () => {
+    const [next] = consumer.ledger.heads()
+    if (next !== undefined && consumer.handle?.lagEntries !== 0)
+      consumer.alarm('liveness:never-delivered', `entry ${next.index}`)
+  })
+  service.on('rest', () => {
+    if (consumer.handle?.lagEntries !== 0) consumer.alarm('liveness:lag-remains', `${consumer.handle?.lagEntries}`)
+  })
+}

@@ -1,0 +1,136 @@
+// Nothing wrong is ever delivered, and nothing is lost or repeated without a cause.
+import { allows } from '../../exceptions.js'
+import { after, clock, MINUTE, since } from '../../time.js'
+import type { Consumer } from '../consumer.js'
+import type { Message } from '../model.js'
+import { FOLLOWER_POLL_MS, type Service } from '../service.js'
+
+export const MAX_REJECTIONS_IN_ROW = 10
+
+export function watchSafety(service: Service): void {
+  service.on('open', survivingIndex => {
+    const { lastIndex } = service.wal
+    if (lastIndex < survivingIndex) service.run.alarm('safety:acknowledged-entry-lost', `the log ends at ${lastIndex}`)
+  })
+
+  for (const consumer of service.consumers) {
+    deliversOnlyWhatTheLogHas(service, consumer)
+    deliversInOrder(service, consumer)
+    repeatsNothing(consumer)
+    givesUpOnlyWhatFails(service, consumer)
+    losesOnlyWhatNothingHolds(service, consumer)
+    skipsNothing(service, consumer)
+  }
+}
+
+/** Whether the consumer, its sink and the log have been well for so long that it cannot have a backlog. */
+export function isCalm(service: Service, consumer: Consumer): boolean {
+  const durationMs = 200_000 + consumer.maxDelayMs
+  const isWell = consumer.handle !== undefined && consumer.sink.faults.length === 0
+  return isWell && service.isCalmFor(durationMs) && since(consumer.troubleAt, consumer.faultAt) > durationMs
+}
+
+function deliversOnlyWhatTheLogHas(service: Service, consumer: Consumer): void {
+  const noticeMs = allows('followerLag', consumer.plan.isOnFollower === true) ? 3 * FOLLOWER_POLL_MS : 0
+  const isKnown = (removedAt: number | undefined) => removedAt !== undefined && since(removedAt) > noticeMs
+
+  consumer.on('call', (_call, entries) => {
+    for (const { index, key, data } of entries) {
+      const message = service.model.messages[data.id]!
+      const isIntact = message.index === index && message.key === key && message.data.filler === data.filler
+      if (!isIntact) consumer.alarm('safety:altered-entry-delivered', `entry ${index}`)
+      if (!consumer.ledger.wants(message)) consumer.alarm('safety:filtered-entry-delivered', `entry ${index}`)
+      if (isKnown(message.truncatedAt)) consumer.alarm('safety:truncated-entry-delivered', `entry ${index}`)
+      if (isKnown(message.erasedAt)) consumer.alarm('safety:erased-entry-delivered', `entry ${index}`)
+      if (index < consumer.log.firstIndex) consumer.alarm('safety:deleted-entry-delivered', `entry ${index}`)
+    }
+  })
+}
+
+function deliversInOrder(service: Service, consumer: Consumer): void {
+  const { ledger, inFlight } = consumer
+  consumer.on('request', ({ messages: [first], life }) => {
+    if (first === undefined || first.truncatedAt !== undefined) return
+
+    const [next] = ledger.laneOf(first)
+    // The event for an entry that was given up can follow the next call.
+    const check = () => life === service.life && ledger.owes(next!)
+    if (next !== undefined && next.index! < first.index!)
+      after(0, () => check() && consumer.alarm('safety:out-of-order', `got ${first.index} before ${next.index}`))
+
+    if (inFlight.size >= (consumer.plan.options.concurrency ?? 1)) consumer.alarm('safety:too-many-calls')
+    for (const { messages } of inFlight)
+      if (first.key !== undefined && messages[0]?.key === first.key) consumer.alarm('safety:key-overlap', first.key)
+  })
+}
+
+function repeatsNothing(consumer: Consumer): void {
+  const { ledger } = consumer
+  function check(message: Message, epoch?: number): void {
+    const outcome = ledger.outcomeOf(message, epoch)
+    // A range that is reported as lost can include an entry that is in a call.
+    if (outcome !== undefined && outcome !== 'lost')
+      consumer.alarm(`safety:repeat-after-${outcome}`, `entry ${message.index}`)
+  }
+
+  consumer.on('giveUp', message => check(message))
+  consumer.on('request', ({ messages, epoch }) => {
+    for (const message of messages) check(message, epoch)
+  })
+}
+
+function givesUpOnlyWhatFails(service: Service, consumer: Consumer): void {
+  const { wholeBatches, concurrency = 0 } = consumer.plan.options
+  const failedAlone = new Set<Message>()
+  consumer.on('call', ({ messages }) => {
+    // What a stepwise handler has not reached fails with the entry before it.
+    if (wholeBatches || messages.length === 1) for (const message of messages) failedAlone.add(message)
+  })
+  consumer.on('reply', ({ messages }) => messages.length === 1 && failedAlone.add(messages[0]!))
+
+  consumer.on('giveUp', message => {
+    const isUndecodable =
+      service.badDecoder.until > consumer.runStartedAt && message.id % service.badDecoder.every === 5
+    if (allows('undecodableEntry', isUndecodable)) return
+    if (!failedAlone.has(message)) consumer.alarm('safety:given-up-untried', `entry ${message.index}`)
+
+    const times = consumer.rejectionsInRow
+    times.push(clock.now)
+    const limit = MAX_REJECTIONS_IN_ROW + 1 + concurrency + since(times[0]!) / consumer.maxDelayMs
+    if (times.length > limit && !allows('wholeBatches', wholeBatches === true))
+      consumer.alarm('safety:too-many-rejections', `${times.length} in a row`)
+  })
+}
+
+function losesOnlyWhatNothingHolds(service: Service, consumer: Consumer): void {
+  const { ledger } = consumer
+  consumer.on('lost', (first, last) => {
+    const range = `${first} to ${last}`
+    const messages = service.model.between(first, last)
+    if (last >= service.wal.firstIndex) consumer.alarm('safety:retained-entry-reported-lost', range)
+
+    const settled = messages.filter(message => ledger.outcomeOf(message) !== undefined)
+    const mayOverlap = allows('lostRangeOfOneKey', consumer.isConcurrent)
+    const isDeliveredInFull = settled.filter(message => ledger.outcomeOf(message) !== 'lost').length > last - first
+    if (mayOverlap ? isDeliveredInFull : settled.length > 0) consumer.alarm('safety:settled-entry-reported-lost', range)
+
+    if (!consumer.isHeld || allows('manualTruncation', last < service.truncatedBefore)) return
+    if (!allows('dropOldest', service.plan.wal.retention?.whenFull === 'drop-oldest'))
+      consumer.alarm('safety:hold-ignored', range)
+    else if (isCalm(service, consumer) && messages.some(message => ledger.owes(message)))
+      consumer.alarm('safety:dropped-while-all-is-well', range)
+  })
+}
+
+function skipsNothing(service: Service, consumer: Consumer): void {
+  consumer.on('processed', index => {
+    const [next] = consumer.ledger.heads()
+    if (next !== undefined && next.index! <= index) consumer.alarm('safety:processed-too-early', `owes ${next.index}`)
+  })
+
+  service.on('caughtUp', () => {
+    const [next] = consumer.ledger.heads()
+    if (next !== undefined && consumer.handle?.lagEntries === 0 && since(next.createdAt) > MINUTE)
+      consumer.alarm('safety:skipped-silently', `entry ${next.index}`)
+  })
+}

@@ -1,0 +1,205 @@
+import { copyWal } from '../../../src/admin/index.js'
+import { json, openWal } from '../../../src/index.js'
+import { after, clock, MINUTE, SECOND, sleep } from '../time.js'
+import type { Payload } from './model.js'
+import type { Actions } from './scenario.js'
+import type { Service } from './service.js'
+import { write } from './writer.js'
+
+type Steps = { [Name in keyof Actions]: (step: Actions[Name]) => unknown }
+
+/** Returns what each step of a scenario does, to the product and to the model. */
+export function stepsOf(service: Service): Steps {
+  const { model, disk, plan, consumers } = service
+  let directories = 0
+
+  const endOf = (forMs: number) => Math.max(clock.now, Math.min(plan.healsAt, clock.now + forMs))
+  const indexAt = (fraction: number) => {
+    const { firstIndex, committedIndex } = service.wal
+    return Math.floor(firstIndex + fraction * (committedIndex + 1 - firstIndex))
+  }
+  const whileUp =
+    <T>(step: (options: T) => unknown) =>
+    (options: T) =>
+      service.isUp && step(options)
+
+  const restart = ({ drains = false }) =>
+    service.inTurn(async () => {
+      await service.stop({ drains })
+      await service.start()
+    })
+
+  async function backup(): Promise<string | undefined> {
+    const target = `/backup-${++directories}`
+    service.backupsRunning++
+    service.fullReads += 3
+    const result = await service.attempt('backup', () => service.wal.backup(target))
+    service.backupsRunning--
+    return result && target
+  }
+
+  /** Returns a place in the entries of a sealed segment, and records the damage. */
+  function damage(fraction: number, until: number): { path: string; position: number } | undefined {
+    const sealed = service.wal.segments().slice(0, -1)
+    const segment = sealed[Math.floor(fraction * sealed.length)]
+    if (segment === undefined) return undefined
+    service.run.trace('damage between', segment.firstIndex, 'and', segment.lastIndex)
+    service.damages.push({ lastIndex: segment.lastIndex, until })
+    return { path: segment.path!, position: Math.floor(segment.bytes * 0.7) }
+  }
+
+  return {
+    write: step => write(service, step),
+    sinkFault: ({ consumer, fault, forMs }) => service.consumer(consumer).sink.add(fault, endOf(forMs)),
+
+    // ---- the process
+
+    restart,
+    powerLoss: ({ seed }) => service.inTurn(() => service.crash('crash', seed)),
+    kill: ({ seed }) => service.inTurn(() => service.crash('kill', seed)),
+
+    // ---- consumers
+
+    pauseConsumer: ({ consumer: name, forMs }) =>
+      service.inTurn(async () => {
+        const consumer = service.consumer(name)
+        if (consumer.handle === undefined) return
+        await consumer.stop()
+        consumer.pausedUntil = endOf(forMs)
+        after(consumer.pausedUntil - clock.now + 1, () => service.inTurn(() => consumer.start()))
+      }),
+
+    seek: whileUp(({ consumer: name, fraction }) => {
+      const consumer = service.consumer(name)
+      if (consumer.handle !== undefined && !consumer.plan.isOnFollower) consumer.seek(indexAt(fraction))
+    }),
+
+    waitForProcessed: whileUp(async ({ consumer: name }) => {
+      const { wal, life } = service
+      const [index, startedAt] = [wal.committedIndex, clock.now]
+      const [{ status }] = await Promise.allSettled([wal.waitForProcessed(name, index)])
+      await sleep(1)
+      if (status === 'fulfilled' && life === service.life && service.cutAt < startedAt)
+        service.consumer(name).emit('processed', index)
+    }),
+
+    // ---- maintenance
+
+    rotate: whileUp(() => service.attempt('rotate', () => service.wal.rotate())),
+
+    compact: whileUp(async ({ ignoresHolds }) => {
+      const { wal } = service
+      const startedAt = clock.now
+      const waiveHidden = () => {
+        for (const { ledger, isHeld } of consumers)
+          if (ignoresHolds || !isHeld) ledger.waive('erasureWithoutHold', model.hiddenUpTo(Infinity))
+      }
+
+      service.fullReads += 2
+      waiveHidden()
+      const options = ignoresHolds ? { upTo: wal.committedIndex } : {}
+      const result = await service.attempt('compact', () => wal.compact(options))
+      waiveHidden()
+
+      if (result === undefined || service.cutAt >= startedAt) return
+      service.run.trace('compacted', result.value)
+      for (const message of model.hiddenUpTo(result.value.compactedIndex))
+        if (message.index! >= wal.firstIndex) message.erasedAt ??= clock.now
+    }),
+
+    truncateBefore: whileUp(({ fraction }) => {
+      const index = indexAt(fraction)
+      service.truncatedBefore = Math.max(service.truncatedBefore, index)
+      return service.attempt('truncateBefore', () => service.wal.truncateBefore(index))
+    }),
+
+    trimDeleted: whileUp(() => {
+      const { wal } = service
+      service.fullReads++
+      return service.attempt('truncateBefore', async () => wal.truncateBefore(await wal.firstLiveIndex()))
+    }),
+
+    truncateAfter: ({ count }) =>
+      service.inTurn(async () => {
+        const { wal } = service
+        const index = Math.max(wal.firstIndex - 1, wal.committedIndex - count)
+        service.run.trace('truncating after', index)
+        service.fullReads++
+        service.cutAt = Infinity
+        // Retention can pass the index while the call waits for its turn.
+        const expected = ['WAL_INDEX_OUT_OF_RANGE']
+        if (await service.attempt('truncateAfter', () => wal.truncateAfter(index), expected)) model.truncateAfter(index)
+        service.cutAt = clock.now
+      }),
+
+    backup: whileUp(backup),
+
+    restore: whileUp(async () => {
+      const startedAt = clock.now
+      const target = await Promise.race([backup(), sleep(MINUTE)])
+      await sleep(45 * SECOND)
+      await service.inTurn(async () => {
+        // The model cannot bring back entries, and damage that the backup has copied would never heal.
+        if (!target || Math.max(service.cutAt, service.damagedUntil) >= startedAt || clock.now > plan.healsAt) return
+        await service.stop()
+        service.directory = target
+        service.cutAt = clock.now
+        for (const { ledger } of consumers) ledger.allowRepeats('restore')
+        for (const message of model.messages) message.erasedAt = undefined
+        await service.start()
+      })
+    }),
+
+    copy: () =>
+      service.inTurn(async () => {
+        // A copy has new entry ids, so the checkpoint of a follower would not fit it.
+        const troubleEndsAt = Math.max(disk.fullUntil, service.damagedUntil, service.badDecoder.until)
+        if (service.follower || clock.now < troubleEndsAt) return
+        service.isUp = false
+        await Promise.all(consumers.map(consumer => consumer.stop()))
+        await sleep(SECOND)
+
+        const target = `/copy-${++directories}`
+        const options = { fileSystem: disk.fileSystem, reserveBytes: 0, segmentMaxBytes: 16_384 }
+        service.fullReads += 2
+        const copy = async () => {
+          const destination = await openWal(target, { encoding: json<Payload>(), ...options })
+          await copyWal(service.wal, destination).finally(() => destination.close())
+        }
+        const isCopied = await service.attempt('copy', copy, ['WAL_UNSUPPORTED', 'WAL_TRUNCATED', 'WAL_NO_SPACE'])
+        await service.stop()
+
+        if (isCopied) {
+          service.directory = target
+          service.cutAt = clock.now
+          for (const { ledger, isConcurrent } of consumers) if (isConcurrent) ledger.allowRepeats('droppedHint')
+        }
+        await service.start()
+      }),
+
+    // ---- the machine
+
+    clockStep: ({ byMs }) => (clock.skewMs += byMs),
+    diskFull: ({ freeBytes, forMs }) => disk.fill(freeBytes, endOf(forMs)),
+
+    badSector: whileUp(({ fraction, forMs }) => {
+      const place = damage(fraction, endOf(forMs))
+      if (place) disk.breakSector(place.path, place.position, endOf(forMs))
+    }),
+
+    flipBit: whileUp(async ({ fraction, forMs }) => {
+      const place = damage(fraction, Infinity)
+      if (place === undefined) return
+      const record = service.damages.at(-1)!
+      const repair = disk.flipBit(place.path, place.position)
+
+      // The operator replaces the file with a good copy, and restarts the service.
+      await sleep(endOf(forMs) - clock.now)
+      repair()
+      await restart({ drains: true })
+      record.until = clock.now
+    }),
+
+    badDecoder: ({ every, forMs }) => (service.badDecoder = { every, until: endOf(forMs) }),
+  }
+}

@@ -1,0 +1,56 @@
+// Everything that an oracle tolerates, with the sentence of the documentation that allows it. exceptions.test.ts checks
+// that the sentences are still there. If no sentence allows a behavior, fix the product or document the behavior.
+
+const CONSUMERS_GUIDE = 'docs/guides/consumers.md'
+const CONSUMERS = 'docs/reference/consumers.md'
+const RETENTION = 'docs/reference/retention.md'
+const TYPES = 'src/core/types.ts'
+
+export const EXCEPTIONS = {
+  // ---- entries may be repeated
+  crash: [CONSUMERS_GUIDE, 'After a crash, everything after the stored checkpoint is redelivered.'],
+  restore: ['docs/reference/semantics.md', 'Delivery is at least once.'],
+  failedCheckpoint: [CONSUMERS_GUIDE, 'It delivers every entry **at least once** and resumes after a restart.'],
+  abortedCall: [CONSUMERS_GUIDE, 'is redelivered; `close()` waits up to 1 s for the handler'],
+  droppedHint: [CONSUMERS, 'Without the hint, everything after `checkpointIndex` is delivered again'],
+
+  // ---- entries may be missed
+  seek: [TYPES, 'Sets the next entry to deliver.'],
+  dropOldest: [RETENTION, 'as the write needs, regardless of holds and limits.'],
+  manualTruncation: [CONSUMERS_GUIDE, 'Unprocessed entries were deleted.'],
+  erasureWithoutHold: ['docs/reference/compaction.md', 'A consumer that lags then never receives the erased entries.'],
+  lostRangeOfOneKey: [CONSUMERS, 'Other keys may have received their entries in that range'],
+  mergedWrite: [RETENTION, 'The log merges queued appends into larger writes'],
+
+  // ---- a run may fail
+  stopPolicy: [CONSUMERS_GUIDE, '`run()` rejects, and the next run starts with the same chunk.'],
+  missingEntries: [CONSUMERS_GUIDE, 'A consumer never skips missing entries. It fails with `WAL_TRUNCATED` instead.'],
+  failedOnLost: [TYPES, 'and otherwise the run rejects.'],
+  storageError: [CONSUMERS, 'can be retried, but stop the run instead of causing a skip or a dead letter.'],
+  undecodableEntry: [CONSUMERS, 'The policy applies to that entry without a handler call'],
+  damagedEntry: ['docs/reference/semantics.md', 'Then the read fails with `WAL_CORRUPT`.'],
+
+  // ---- work may wait
+  fullDisk: [RETENTION, 'the log stays paused until you free space.'],
+  pausedLog: [RETENTION, 'keeps the appends that the log had already accepted pending.'],
+  backupHoldsSpace: [RETENTION, 'the log pauses if a running backup holds the space.'],
+  followerLag: ['docs/guides/followers.md', 'A follower sees only durable entries'],
+  noTimeout: [CONSUMERS_GUIDE, 'Set `handlerTimeoutMs`, or a few endpoints that never answer will occupy every slot.'],
+  timeoutTooShort: [CONSUMERS_GUIDE, 'then treats it as failed with `WAL_TIMEOUT`.'],
+  wholeBatches: [CONSUMERS_GUIDE, 'is retried, skipped or dead-lettered as a whole.'],
+  keyLimit: [CONSUMERS_GUIDE, 'Delivery pauses while 1,024 keys are unfinished'],
+  independentRetries: [CONSUMERS, 'each key advances by itself.'],
+  retrySlots: [CONSUMERS, 'get at most half of the slots'],
+  retryAfterPausesRun: ['docs/reference/sinks.md', 'Retry-After'],
+
+  // ---- health() may pass or fail
+  retryingKeys: [CONSUMERS_GUIDE, 'So is one in which some keys fail while others succeed'],
+  rejectionLimit: [CONSUMERS_GUIDE, 'After ten rejected entries in a row'],
+} as const satisfies Record<string, readonly [file: string, sentence: string]>
+
+export type ExceptionName = keyof typeof EXCEPTIONS
+
+/** Returns `condition`. It ties a case that an oracle tolerates to the sentence that allows it. */
+export function allows(_exception: ExceptionName, condition: boolean): boolean {
+  return condition
+}

@@ -1,0 +1,126 @@
+import { Random } from '../random.js'
+import { after, clock, SECOND } from '../time.js'
+
+/** What a sink knows about an entry. */
+export interface Item {
+  readonly id: number
+  readonly key: string | undefined
+  readonly createdAt: number
+}
+
+/** An outage or a lasting trait. With `keyPrefix`, it concerns only the entries of those keys. */
+export type SinkFault = { keyPrefix?: string | undefined } & (
+  | { kind: 'down' | 'hang' | 'refuse' }
+  | { kind: 'slow'; msPerEntry: number }
+  | { kind: 'flaky'; probability: number }
+  | { kind: 'poison'; every: number }
+  | { kind: 'age'; maxAgeMs: number }
+  | { kind: 'size'; maxEntries: number; status: number }
+  | { kind: 'rate'; intervalMs: number; sendsRetryAfter?: boolean | undefined }
+)
+
+export interface Reply {
+  /** An HTTP status, or 0 if the caller has aborted. */
+  status: number
+  retryAfterMs?: number | undefined
+}
+
+type ActiveFault = SinkFault & { until: number; nextAllowedAt: number }
+
+/** A service that stores all entries of a request or none. */
+export class Sink {
+  readonly #latencyMs: number
+  readonly #random: Random
+  #faults: ActiveFault[] = []
+
+  constructor(latencyMs: number, seed: number) {
+    this.#latencyMs = latencyMs
+    this.#random = new Random(seed)
+  }
+
+  add(fault: SinkFault, until: number): void {
+    const active = { ...fault, until, nextAllowedAt: 0 }
+    // A rate limiter stands in front of the service, so it answers first.
+    this.#faults = fault.kind === 'rate' ? [active, ...this.#faults] : [...this.#faults, active]
+    after(until - clock.now, () => (this.#faults = this.#faults.filter(other => other !== active)))
+  }
+
+  get faults(): readonly SinkFault[] {
+    return this.#faults
+  }
+
+  has(...kinds: SinkFault['kind'][]): boolean {
+    return this.#faults.some(fault => kinds.includes(fault.kind))
+  }
+
+  /** Whether it has faults, and all of them are of these kinds. */
+  hasOnly(...kinds: SinkFault['kind'][]): boolean {
+    return this.#faults.length > 0 && this.#faults.every(fault => kinds.includes(fault.kind))
+  }
+
+  /** Whether the entry fails however and whenever it is sent. */
+  blocks(item: Item): boolean {
+    return this.#faults.some(fault => BLOCKING.includes(fault.kind) && concerns(fault, item))
+  }
+
+  request(items: readonly Item[], signal?: AbortSignal): Promise<Reply> {
+    const { delayMs, reply } = this.#answer(items)
+    return new Promise(resolve => {
+      const abort = () => {
+        timer.cancel()
+        resolve({ status: 0 })
+      }
+      const timer = after(delayMs, () => {
+        signal?.removeEventListener('abort', abort)
+        resolve(reply)
+      })
+      signal?.addEventListener('abort', abort)
+    })
+  }
+
+  #answer(items: readonly Item[]): { delayMs: number; reply: Reply } {
+    let delayMs = this.#latencyMs
+    let failure: Reply | undefined
+    for (const fault of this.#faults) {
+      const count = items.reduce((sum, item) => sum + Number(concerns(fault, item)), 0)
+      if (count === 0) continue
+
+      if (fault.kind === 'slow') delayMs += Math.min(fault.msPerEntry * count, fault.until - clock.now)
+      if (fault.kind === 'hang') delayMs = Math.max(delayMs, fault.until - clock.now)
+      failure ??= this.#failure(fault, count)
+      if (failure?.status === 429) break
+    }
+    return { delayMs, reply: failure ?? { status: 200 } }
+  }
+
+  #failure(fault: ActiveFault, count: number): Reply | undefined {
+    switch (fault.kind) {
+      case 'slow':
+        return undefined
+      case 'hang':
+        return { status: 504 }
+      case 'down':
+        return { status: 503 }
+      case 'flaky':
+        return this.#random.chance(fault.probability) ? { status: 503 } : undefined
+      case 'size':
+        return count > fault.maxEntries ? { status: fault.status } : undefined
+      case 'rate': {
+        const waitMs = Math.ceil((fault.nextAllowedAt - clock.now) / SECOND) * SECOND
+        if (waitMs > 0) return { status: 429, retryAfterMs: fault.sendsRetryAfter ? waitMs : undefined }
+        fault.nextAllowedAt = clock.now + fault.intervalMs
+        return undefined
+      }
+      default:
+        return { status: 400 }
+    }
+  }
+}
+
+const BLOCKING: readonly SinkFault['kind'][] = ['down', 'hang', 'refuse', 'poison', 'age']
+
+function concerns(fault: SinkFault, item: Item): boolean {
+  if (fault.keyPrefix !== undefined && !item.key?.startsWith(fault.keyPrefix)) return false
+  if (fault.kind === 'poison') return item.id % fault.every === 3
+  return fault.kind !== 'age' || clock.now - item.createdAt > fault.maxAgeMs
+}
