@@ -60,8 +60,10 @@ export function listen(service: Service, log: Log): void {
     const isFeed = request.method === 'GET' && request.url === '/feed'
     const answer = isFeed ? sendFeed(log, request, response) : route(service, request)
     const body = await answer.catch(error => {
-      if (error.status === undefined) console.error(error)
+      // The owner logs an overload itself, without a line for each request.
+      if (error.status === undefined && error.code !== 'WAL_OVERLOADED') console.error(error)
       response.statusCode = error.status ?? (error.code === 'WAL_INVALID_OPTION' ? 400 : 503)
+      if (response.statusCode === 503) response.setHeader('retry-after', '1') // All our functions are safe to repeat.
       return { error: error.status ? error.message : error.code }
     })
     if (response.headersSent) return

@@ -18,7 +18,7 @@ export interface ShareOptions<T = unknown, In = T, Functions = object>
   onOwner?: ((owned: Wal<T, In>, signal: AbortSignal) => unknown) | undefined
   /**
    * Milliseconds that a request waits for an owner and its answer, and that `close()` waits for `onOwner`. `call()` waits
-   * this long for an owner, and then this long for the function.
+   * this long for an owner, and then this long for the reply. A call that cannot start in a third of it is refused.
    * @defaultValue 10000
    */
   timeoutMs?: number | undefined

@@ -1,13 +1,15 @@
-import { expect, it } from 'vitest'
+import { expect, it, onTestFinished, vi } from 'vitest'
 import type { Socket } from '../../src/file-system/local-socket.js'
 import { Requests } from '../../src/shared/requests.js'
+import { systemClock } from '../../src/util/clock.js'
+import { ManualClock } from '../helpers/manual-clock.js'
 import { turns, walError } from '../helpers/waiting.js'
 
 /** Returns a function that returns everything sent so far. */
-function connect(requests: Requests): () => string {
+function connect(requests: Requests, clockOffset = 0): () => string {
   const frames: Buffer[] = []
   const socket = { writable: true, on: () => undefined, write: (frame: Buffer) => frames.push(frame) }
-  requests.connected(socket as unknown as Socket, 1 << 27, 0)
+  requests.connected(socket as unknown as Socket, 1 << 27, clockOffset)
   return () => Buffer.concat(frames).toString()
 }
 
@@ -39,6 +41,33 @@ it("times out a direct append while the log is paused, and a writable's chunk on
   expect([isSettled, requests.isUnresponsive]).toEqual([false, false])
   requests.setPaused(false)
   await walError(chunk, 'WAL_OUTCOME_UNKNOWN')
+})
+
+it("counts a call's wait from when it could leave, also behind the window, but not across a handover", async () => {
+  const clock = new ManualClock()
+  vi.spyOn(systemClock, 'monotonic').mockImplementation(clock.monotonic)
+  onTestFinished(() => void vi.restoreAllMocks())
+  const requests = new Requests('/log', 60_000)
+  let sent = connect(requests, 5000)
+  const stamps = () => Array.from(sent().matchAll(/"op":"call","bytes":\d+\},(\d+)\]/g), ([, at]) => Number(at))
+  const call = (bytes: number) => requests.send({ op: 'call', bytes }, { payloads: [Buffer.alloc(bytes)] })
+
+  const answers = [call(4 << 20), call(1)]
+  clock.block(100)
+  await turns()
+  expect(stamps()).toEqual([5100])
+  clock.block(100)
+  requests.answer({ id: 1 })
+  await turns()
+  expect(stamps()).toEqual([5100, 5100])
+
+  requests.disconnected(true)
+  clock.block(100)
+  sent = connect(requests, 7000)
+  await turns()
+  expect(stamps()).toEqual([7300])
+  requests.answer({ id: 2 })
+  await Promise.all(answers)
 })
 
 it('sends the start of a burst at once, and the rest in order on the next event loop iteration', async () => {

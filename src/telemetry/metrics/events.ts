@@ -33,7 +33,7 @@ export function recordEvents(wal: WalReader<unknown>, { observe, count }: Metric
     fail: () => count('walrus_failures_total', 1),
   } as const
   const onRefusal = () => count('walrus_refused_calls_total', 1)
-  const refusalListeners = internalsOf(wal)?.served?.refusalListeners
+  const refusalListeners = internalsOf(wal)?.log.served?.refusalListeners
   refusalListeners?.add(onRefusal)
   wal.on('commit', onCommit)
   for (const [event, listener] of Object.entries(counters)) wal.on(event as keyof typeof counters, listener)
