@@ -74,15 +74,14 @@ export const contender = (store, { measured, isSlowDisk, warmUpOperations = WARM
 /** call() is a method, so a build shows it only on an open log. serveJetStreamWal() came with it. */
 const hasCall = async root => 'serveJetStreamWal' in (await importBuild(root, 'jetstream'))
 
-function workload(store, unit, { measured = 'operations', isSlowDisk = false } = {}) {
+function workload(unit, { measured = 'operations', isSlowDisk = false } = {}) {
   const options = { measured, isSlowDisk }
   return {
     unit,
     warmUpMs: 1,
-    contenders: { 'walrus-wal': contender(store, options), SQLite: contender('sqlite', options) },
-    async skip({ walrus, root }) {
-      if (store !== 'update' && walrus.command === undefined) return 'a build has no command()'
-      if (store === 'call' && !(await hasCall(root))) return 'a build has no call()'
+    contenders: { 'walrus-wal': contender('call', options), SQLite: contender('sqlite', options) },
+    async skip({ root }) {
+      if (!(await hasCall(root))) return 'a build has no call()'
       return isSlowDisk && cannotSlowDisk()
     },
   }
@@ -93,7 +92,7 @@ export const serviceJob = {
   name: 'call',
   title: 'Event-sourced service: `call()` from three workers',
   target: 0.8,
-  ...workload('call', 'operations/s'),
+  ...workload('operations/s'),
 }
 
 export const service = [
@@ -101,38 +100,8 @@ export const service = [
     name: 'call-slow',
     title: 'call(), 2 ms per sync',
     target: 0.6,
-    ...workload('call', 'operations/s', { isSlowDisk: true }),
+    ...workload('operations/s', { isSlowDisk: true }),
   },
-  { name: 'call-cpu', title: 'call(), all processes', target: 1.3, ...workload('call', 'µs CPU') },
-  { name: 'service', title: 'command() in each worker', target: 1.24, ...workload('command', 'operations/s') },
-  {
-    name: 'service-slow',
-    title: 'command(), 2 ms per sync',
-    target: 0.72,
-    ...workload('command', 'operations/s', { isSlowDisk: true }),
-  },
-  { name: 'service-cpu', title: 'command(), all processes', target: 2.6, ...workload('command', 'µs CPU') },
-  {
-    name: 'service-slowest',
-    title: 'command(), slowest operation of a round',
-    ...workload('command', 'ms', { measured: 'slowestMs' }),
-  },
-  {
-    name: 'service-update',
-    title: 'update() and appendEntries()',
-    target: 0.95,
-    ...workload('update', 'operations/s'),
-  },
-  {
-    name: 'service-update-slow',
-    title: 'update() and appendEntries(), 2 ms per sync',
-    target: 0.55,
-    ...workload('update', 'operations/s', { isSlowDisk: true }),
-  },
-  {
-    name: 'service-update-cpu',
-    title: 'update() and appendEntries(), all processes',
-    target: 2,
-    ...workload('update', 'µs CPU'),
-  },
+  { name: 'call-cpu', title: 'call(), all processes', target: 1.3, ...workload('µs CPU') },
+  { name: 'call-slowest', title: 'call(), slowest operation of a round', ...workload('ms', { measured: 'slowestMs' }) },
 ]

@@ -1,4 +1,4 @@
-// Records what the clients of three processes see while the processes are killed and paused.
+// Records what the clients of three processes see while the processes are killed, paused and overloaded.
 import { type ChildProcess, execFileSync, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { createReadStream, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
@@ -13,7 +13,7 @@ import { fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { NatsCluster } from '../jetstream/cluster.js'
 
-export const MODES = ['command()', 'call()', 'call() over JetStream'] as const
+export const MODES = ['call()', 'call() over JetStream'] as const
 export type Mode = (typeof MODES)[number]
 
 const KEYS_PER_GROUP = 5
@@ -56,6 +56,7 @@ export async function recordHistory({ mode, seconds, defect }: { mode: Mode; sec
 
   try {
     await waitForProgress(root)
+    if (defect === undefined) await overloadUntilRefused(workers, root)
     const faults = Object.entries(faultsOf(workers, cluster))
     const endsAt = Date.now() + 1000 * seconds
     if (defect !== undefined) await sleep(1000 * seconds)
@@ -106,6 +107,11 @@ class Workers {
     return [...this.#running].find(child => child !== this.#owner)!
   }
 
+  /** Makes a process send more slow calls than the owner can run in time. One that is ending may miss this. */
+  overload(): void {
+    this.other().send('burst', () => undefined)
+  }
+
   async killAll(): Promise<void> {
     this.#isOver = true
     await Promise.all([...this.#running].map(child => child.kill('SIGKILL') && once(child, 'exit')))
@@ -140,11 +146,20 @@ function faultsOf(workers: Workers, cluster: NatsCluster | undefined): Record<st
     child.kill(next)
   }
 
+  async function overloadOwner(signal: NodeJS.Signals) {
+    workers.overload()
+    await sleep(1000 * Math.random())
+    workers.owner().kill(signal)
+  }
+
   const faults = {
     'kill the owner': () => workers.owner().kill('SIGKILL'),
     'pause the owner': () => pause(workers.owner(), longPauseMs(), 'SIGCONT'),
     'close the owner': () => workers.owner().kill('SIGTERM'),
     'pause and kill the owner': () => pause(workers.owner(), 300, 'SIGKILL'),
+    'overload the owner': () => workers.overload(),
+    'overload and close the owner': () => overloadOwner('SIGTERM'),
+    'overload and kill the owner': () => overloadOwner('SIGKILL'),
     'kill another process': () => workers.other().kill('SIGKILL'),
     'pause another process': () => pause(workers.other(), longPauseMs(), 'SIGCONT'),
   }
@@ -161,6 +176,16 @@ function faultsOf(workers: Workers, cluster: NatsCluster | undefined): Record<st
 }
 
 const journalsIn = (root: string) => readdirSync(root).filter(name => name.startsWith('journal-'))
+
+/** Even the shortest history contains refusals. */
+async function overloadUntilRefused(workers: Workers, root: string): Promise<void> {
+  const hasRefusal = (name: string) => readFileSync(join(root, name), 'utf8').includes('WAL_OVERLOADED')
+  await vi.waitUntil(async () => {
+    workers.overload()
+    await sleep(1500)
+    return journalsIn(root).some(hasRefusal)
+  }, WAIT)
+}
 
 /** Waits until another command has been acknowledged that stored something. */
 async function waitForProgress(root: string): Promise<void> {

@@ -8,8 +8,8 @@ const seconds = Number(process.env['HISTORY_SECONDS'] ?? (IS_SOAK ? 120 : 3))
 /** A history is held in memory, so a long run is a series of shorter ones. */
 const rounds = Math.ceil(seconds / 120)
 
-/** What kills, pauses, closing and the workers' own abort signals may cause. A busy key causes nothing. */
-const EXPECTED_ERRORS = ['WAL_OUTCOME_UNKNOWN', 'WAL_TIMEOUT', 'WAL_CLOSED', 'TimeoutError']
+/** What kills, pauses, closing, bursts and the workers' own abort signals may cause. */
+const EXPECTED_ERRORS = ['WAL_OUTCOME_UNKNOWN', 'WAL_TIMEOUT', 'WAL_CLOSED', 'WAL_OVERLOADED', 'TimeoutError']
 const EXPECTED_JETSTREAM_ERRORS = [...EXPECTED_ERRORS, 'WAL_FAILED', 'WAL_IO']
 
 beforeAll(assertBuildIsFresh)
@@ -26,6 +26,7 @@ describe.each(MODES)('%s', mode => {
 
     expect(verdict, summary).toMatchObject({ illegal: [], undecided: [] })
     expect(crashes).toEqual([])
+    expect(errorCounts['WAL_OVERLOADED']).toBeGreaterThan(0)
     const expectedErrors = isJetStream ? EXPECTED_JETSTREAM_ERRORS : EXPECTED_ERRORS
     expect(Object.keys(errorCounts).filter(error => !expectedErrors.includes(error))).toEqual([])
   }
@@ -37,8 +38,6 @@ describe.each(MODES)('%s', mode => {
 
 describe.runIf(IS_SOAK)('a service with a defect (control)', () => {
   it.each([
-    ['command()', 'no read barrier'],
-    ['command()', 'no check of keys that are only read'],
     ['call()', 'no check of keys that are only read'],
     ['call()', 'runs twice'],
     ['call() over JetStream', 'runs twice'],

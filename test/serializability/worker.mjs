@@ -7,8 +7,14 @@ const KEYS_PER_GROUP = 5
 /** All clients move on to new keys at this interval, which keeps the checker's search small. */
 const GROUP_MS = 500
 const CLIENTS = 4
+/** A burst needs longer than `timeoutMs` on its one key, so both calls and commands are refused. */
+const BURST_CALLS = 60
+const MAX_RUNNING_CALLS = 20
 
 const { mode, root, number, servers, startedAt, defect } = JSON.parse(process.argv[2])
+
+/** Pauses outlast it. */
+const timeoutMs = mode === 'call() over JetStream' ? 3000 : 1500
 
 const journal = openSync(`${root}/journal-${number}`, 'a')
 /** The write is synchronous, so the record survives SIGKILL. */
@@ -35,8 +41,8 @@ function serve(wal) {
   })
 
   /** Only the last decision of a command can be stored. It stands in for the result if the caller gets none. */
-  function decide({ id, writes }, reads) {
-    const isRefused = writes.length > 0 && refuses(reads[0].hash)
+  function decide({ id, writes, thinkMs }, reads) {
+    const isRefused = writes.length > 0 && thinkMs === undefined && refuses(reads[0].hash)
     record({ type: 'decided', id, at: now(), reads, writes: isRefused ? [] : writes })
     if (isRefused) throw refusal(reads)
   }
@@ -55,6 +61,7 @@ function serve(wal) {
         }
       }
 
+      if (request.thinkMs !== undefined) await sleep(request.thinkMs)
       for (const { key, value, deletes } of request.writes)
         append(nameOf(key), value, deletes ? { deletes: 'key' } : undefined)
       decide(request, reads)
@@ -89,7 +96,6 @@ function serve(wal) {
 
 /** For the negative controls. */
 function injectDefect(wal) {
-  if (defect === 'no read barrier') wal[Symbol.for('walrus-wal.internals')].shared.catchUp = async () => undefined
   if (defect !== 'no check of keys that are only read') return
 
   const appendEntries = wal.appendEntries.bind(wal)
@@ -101,7 +107,8 @@ function injectDefect(wal) {
 }
 
 async function open() {
-  const options = { encoding: json(), onOwner: () => void process.send('owner') }
+  const onOwner = () => void process.send('owner')
+  const options = { encoding: json(), serve, onOwner, timeoutMs, maxRunningCalls: MAX_RUNNING_CALLS }
   if (mode === 'call() over JetStream') {
     const { connect } = await import('@nats-io/transport-node')
     const { serveJetStreamWal } = await import('walrus-wal/jetstream')
@@ -111,24 +118,12 @@ async function open() {
       reconnectTimeWait: 200,
       waitOnFirstConnect: true,
     })
-    const service = await serveJetStreamWal(connection, 'lists', {
-      ...options,
-      serve,
-      durability: 'disk',
-      reconnectGraceMs: 1000,
-    })
-    return { execute: request => service.call('execute', request), close: () => service.close() }
+    return serveJetStreamWal(connection, 'lists', { ...options, durability: 'disk', reconnectGraceMs: 1000 })
   }
 
   const { shareWal } = await import('walrus-wal/shared')
-  // Pauses outlast the timeout, and segments rotate often.
-  const shareOptions = { ...options, timeoutMs: 1500, segmentMaxBytes: 65_536 }
-  if (mode === 'command()') {
-    const wal = await shareWal(`${root}/log`, shareOptions)
-    return { ...serve(wal), close: () => wal.close() }
-  }
-  const wal = await shareWal(`${root}/log`, { ...shareOptions, serve })
-  return { execute: request => wal.call('execute', request), close: () => wal.close() }
+  // Segments rotate often.
+  return shareWal(`${root}/log`, { ...options, segmentMaxBytes: 65_536 })
 }
 
 // ---- Its clients
@@ -142,26 +137,37 @@ function randomRequest(group, isReader) {
   return { ...request, writes: someKeys(2).map(key => ({ key, value: newId(), deletes: below(15) === 0 })) }
 }
 
+/** Reads the key that it writes, so that the checker has only one order to try for a whole burst. */
+function slowRequest(group) {
+  const writes = [{ key: 0, value: newId() }]
+  return { id: newId(), group, kind: 'transact', keys: [0], writes, thinkMs: timeoutMs / 40 }
+}
+
 let isStopping = false
+
+/** Makes one call, and records it and its outcome. */
+async function execute(service, createRequest) {
+  const calledAt = now()
+  const request = createRequest(Math.floor(calledAt / 1000 / GROUP_MS))
+  const { id, group, writes } = request
+  record({ type: 'called', id, at: calledAt, group })
+
+  try {
+    const reads = await service.call('execute', request)
+    record({ type: 'returned', id, at: now(), reads, writes })
+  } catch (error) {
+    if (error.reads !== undefined) {
+      record({ type: 'returned', id, at: now(), reads: error.reads, writes: [] })
+    } else {
+      record({ type: 'failed', id, at: now(), error: error.name === 'WalError' ? error.code : error.name })
+      await sleep(20)
+    }
+  }
+}
 
 async function runClient(service, isReader) {
   while (!isStopping) {
-    const calledAt = now()
-    const request = randomRequest(Math.floor(calledAt / 1000 / GROUP_MS), isReader)
-    const { id, group, writes } = request
-    record({ type: 'called', id, at: calledAt, group })
-
-    try {
-      const reads = await service.execute(request)
-      record({ type: 'returned', id, at: now(), reads, writes })
-    } catch (error) {
-      if (error.reads !== undefined) {
-        record({ type: 'returned', id, at: now(), reads: error.reads, writes: [] })
-      } else {
-        record({ type: 'failed', id, at: now(), error: error.name === 'WalError' ? error.code : error.name })
-        await sleep(20)
-      }
-    }
+    await execute(service, group => randomRequest(group, isReader))
     await sleep(below(10))
   }
 }
@@ -171,6 +177,10 @@ process.once('disconnect', () => process.exit(0))
 // A frozen owner can make joining time out. history.ts then starts another process.
 const service = await open().catch(error => (error.code === 'WAL_TIMEOUT' ? process.exit(0) : Promise.reject(error)))
 const clients = Promise.all(Array.from({ length: CLIENTS }, (_, i) => runClient(service, i === 0)))
+
+process.on('message', () => {
+  for (let i = 0; i < BURST_CALLS; i++) void execute(service, slowRequest)
+})
 
 process.once('SIGTERM', async () => {
   isStopping = true

@@ -91,11 +91,44 @@ async function retry(call) {
   }
 }
 
+function serve(owned) {
+  const accounts = aggregates(owned, {
+    initial: () => ({ balance: OPENING_BALANCE, version: 0 }),
+    evolve: ({ balance }, { amount }, { version }) => ({ balance: balance + amount, version }),
+  })
+  return {
+    transfer: (id, from, to) =>
+      command(owned, async ({ load, append }) => {
+        const [own, partner] = [await load(accounts, from), await load(accounts, PARTNERS[from])]
+        // More than half, so that two withdrawals from the same states would overdraw the pair.
+        const amount = Math.ceil((own.balance + partner.balance) * 0.6)
+        if (amount === 0) return undefined
+        append(from, { id, amount: -amount, partnerVersion: partner.version })
+        append(to, { id, amount })
+        return own.version + 1
+      }),
+
+    /** Appends nothing, so no condition checks its states. The pause lets transfers commit between its loads. */
+    audit: atLeast =>
+      command(owned, async ({ load }) => {
+        let total = 0
+        for (const [i, key] of ACCOUNTS.entries()) {
+          const { balance, version } = await load(accounts, key)
+          assert.ok(version >= atLeast[i], 'stale read')
+          total += balance
+          if (Math.random() < 0.2) await sleep(1)
+        }
+        assert.equal(total, ACCOUNTS.length * OPENING_BALANCE, 'states that were never current together')
+      }),
+  }
+}
+
 async function worker() {
   const wal = await shareWal(directory, {
     encoding: json(),
     timeoutMs: 100_000,
     segmentMaxBytes: 32_768,
+    serve,
     async onOwner(_owned, signal) {
       record({ type: 'owner' })
       process.send('owner')
@@ -103,10 +136,6 @@ async function worker() {
       await sleep(20)
       record({ type: 'resigned' })
     },
-  })
-  const accounts = aggregates(wal, {
-    initial: () => ({ balance: OPENING_BALANCE, version: 0 }),
-    evolve: ({ balance }, { amount }, { version }) => ({ balance: balance + amount, version }),
   })
   let isRunning = true
   let count = 0
@@ -117,15 +146,7 @@ async function worker() {
     const id = `${process.pid}-${++count}`
     const from = ACCOUNTS[Math.floor(Math.random() * 4)]
     const to = ACCOUNTS[(ACCOUNTS.indexOf(from) + 2) % 4]
-    const { value: version, lastIndex } = await command(wal, async ({ load, append }) => {
-      const [own, partner] = [await load(accounts, from), await load(accounts, PARTNERS[from])]
-      // More than half, so that two withdrawals from the same states would overdraw the pair.
-      const amount = Math.ceil((own.balance + partner.balance) * 0.6)
-      if (amount === 0) return undefined
-      append(from, { id, amount: -amount, partnerVersion: partner.version })
-      append(to, { id, amount })
-      return own.version + 1
-    })
+    const { value: version, lastIndex } = await wal.call('transfer', id, from, to)
     if (version === undefined) return
     record({ type: 'acknowledged', id })
     acknowledgedIndex = Math.max(acknowledgedIndex, lastIndex)
@@ -135,20 +156,7 @@ async function worker() {
     process.send('transfer')
   }
 
-  /** Appends nothing, so the owner cannot check its states. The pause lets transfers commit between its loads. */
-  async function audit() {
-    const atLeast = ACCOUNTS.map(acknowledgedEvents)
-    await command(wal, async ({ load }) => {
-      let total = 0
-      for (const [i, key] of ACCOUNTS.entries()) {
-        const { balance, version } = await load(accounts, key)
-        assert.ok(version >= atLeast[i], 'stale read')
-        total += balance
-        if (Math.random() < 0.2) await sleep(1)
-      }
-      assert.equal(total, ACCOUNTS.length * OPENING_BALANCE, 'states that were never current together')
-    })
-  }
+  const audit = () => wal.call('audit', ACCOUNTS.map(acknowledgedEvents))
 
   async function feed() {
     for await (const { index } of wal.tail({ from: 'start' })) assert.equal(index, ++tailedIndex, 'tail gap or repeat')

@@ -27,7 +27,7 @@ export const AGGREGATES: readonly Mutant[] = [
     file: 'src/aggregates/attempt.ts',
     from: '!(this.#hasLogChanged || this.#hasLoadedUncommitted)',
     to: '!this.#hasLoadedUncommitted',
-    suites: ['test/aggregates/shared.test.ts'],
+    suites: ['test/aggregates/command.test.ts'],
     tests: 'never coexisted',
   },
   {
@@ -42,14 +42,14 @@ export const AGGREGATES: readonly Mutant[] = [
     file: 'src/aggregates/attempt.ts',
     from: '(this.#hasLoadFailed ? 1 : 0)',
     to: '0',
-    suites: ['test/aggregates/shared.test.ts'],
+    suites: ['test/aggregates/command.test.ts'],
     tests: 'failed load',
   },
   {
     name: 'a command appends although its state was truncated',
     file: 'src/aggregates/attempt.ts',
-    from: '    if (truncated !== undefined) return truncated\n\n    const epoch',
-    to: '    const epoch',
+    from: '    if (truncated !== undefined) return truncated\n\n    try {',
+    to: '    try {',
     suites: ['test/aggregates/busy-keys.test.ts'],
   },
   {
@@ -145,14 +145,6 @@ export const AGGREGATES: readonly Mutant[] = [
     to: '1',
     suites: ['test/aggregates/aggregates.test.ts'],
     tests: 'gives up',
-  },
-  {
-    name: 'the owner lets other processes jump the line',
-    file: 'src/shared/owner.ts',
-    from: 'if (request.turn !== undefined) this.#assertJumpsNoLine(request)',
-    to: '',
-    suites: ['test/aggregates/shared.test.ts'],
-    tests: 'longer than timeoutMs',
   },
   {
     name: 'freezing descends into class instances',
