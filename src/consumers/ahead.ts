@@ -5,12 +5,13 @@
  * earlier, which repeats entries. None may remove a head and keep the end, which would skip the entries of that key.
  */
 import type { Ahead, LogEpoch, Position } from '../core/backend.js'
-import { isCount, listOf, shapeOf } from '../util/shape.js'
+import { either, isCount, listOf, shapeOf } from '../util/shape.js'
 import { isPosition, positionAt } from './position.js'
 
 const hasAheadShape = /* @__PURE__ */ shapeOf<Ahead>({
   position: isPosition,
   heads: /* @__PURE__ */ listOf(isCount, 1),
+  tails: /* @__PURE__ */ either(undefined, /* @__PURE__ */ listOf(isCount)),
   retrying: /* @__PURE__ */ listOf(isCount),
 })
 
@@ -21,7 +22,10 @@ export function validAhead(value: unknown, index: number): Ahead | undefined {
   const ahead = value as Ahead
   const areHeadsInRange = ahead.heads.every(head => head > index && head <= ahead.position.index)
   const areHeadsDistinct = new Set(ahead.heads).size === ahead.heads.length
-  return areHeadsInRange && areHeadsDistinct && ahead.heads.includes(index + 1) ? ahead : undefined
+  const isTailInRange = (tail: number, i: number) =>
+    tail === 0 || (tail >= (ahead.heads[i] ?? Infinity) && tail <= ahead.position.index)
+  const areTailsInRange = ahead.tails?.every(isTailInRange) ?? true
+  return areHeadsInRange && areHeadsDistinct && areTailsInRange && ahead.heads.includes(index + 1) ? ahead : undefined
 }
 
 /** Returns `position` with another hint, or without one. */
@@ -39,7 +43,10 @@ export function aheadUpTo(ahead: Ahead, index: number, epochs: readonly LogEpoch
 
   const heads = ahead.heads.filter(head => head <= end)
   if (heads.length === 0) return undefined
-  return { position: positionAt(end, epochs), heads, retrying: ahead.retrying.filter(head => head <= end) }
+
+  const tails = ahead.tails?.filter((_, i) => ahead.heads[i]! <= end).map(tail => (tail <= end ? tail : 0))
+  const retrying = ahead.retrying.filter(head => head <= end)
+  return { position: positionAt(end, epochs), heads, ...(tails && { tails }), retrying }
 }
 
 /** If the log does not know the position's epoch, it cannot tell where the two histories diverged. */
@@ -54,35 +61,40 @@ function sharedHistoryEnd({ epochCounter, epochId }: Position, epochs: readonly 
 /*
  * In a checkpoint file, the hint is an epoch id followed by unsigned LEB128 varints:
  *
- *   | epoch id, 8 bytes | epoch counter | step to each head, ascending | step to the index after the position |
+ *   | epoch id, 8 bytes | epoch counter | step to each head, ascending | step to the index after the position | 0 | tails |
  *
  * A step is twice the distance from the previous index, plus 1 for a head that is retrying. The first step starts at the
- * checkpoint's index.
+ * checkpoint's index. The 0 and the tails are optional. Each is its distance from its head plus 1, or 0 if unknown.
  */
 const EPOCH_ID_BYTES = 8
 const MAX_VARINT_BYTES = 8
 
 /**
- * Leaves out the steps that exceed `maxBytes`. The last head that fits is then read as the index after the position, so
- * the entries from that head on are delivered again.
+ * Leaves out what exceeds `maxBytes`: first the tails of the newest heads, then steps. The last head that fits is then
+ * read as the index after the position, so the entries from that head on are delivered again.
  */
-export function encodeAhead({ position, heads, retrying }: Ahead, index: number, maxBytes: number): Buffer {
+export function encodeAhead({ position, heads, tails, retrying }: Ahead, index: number, maxBytes: number): Buffer {
   const bytes = [...Buffer.from(position.epochId, 'hex')]
   putVarint(bytes, position.epochCounter)
 
   const failed = new Set(retrying)
+  const lanes = heads.map((head, i) => ({ head, tail: tails?.[i] })).sort((a, b) => a.head - b.head)
   let previous = index
-  for (const next of [...heads.toSorted((a, b) => a - b), position.index + 1]) {
+  for (const next of [...lanes.map(({ head }) => head), position.index + 1]) {
     if (bytes.length + MAX_VARINT_BYTES > maxBytes) break
     putVarint(bytes, 2 * (next - previous) + (failed.has(next) ? 1 : 0))
     previous = next
   }
+
+  const distances = tails === undefined ? [] : [0, ...lanes.map(({ head, tail }) => (tail ? tail - head + 1 : 0))]
+  for (const distance of distances) if (bytes.length + MAX_VARINT_BYTES <= maxBytes) putVarint(bytes, distance)
   return Buffer.from(bytes.length > maxBytes ? [] : bytes)
 }
 
 /** Returns undefined if the bytes are not a hint for a checkpoint at `index`. */
 export function decodeAhead(bytes: Buffer, index: number): Ahead | undefined {
   const [epochCounter, ...steps] = readVarints(bytes.subarray(EPOCH_ID_BYTES))
+  const distances = steps.includes(0) ? steps.splice(steps.indexOf(0)).slice(1) : undefined
   const lastStep = steps.pop()
   if (lastStep === undefined) return undefined
 
@@ -97,7 +109,8 @@ export function decodeAhead(bytes: Buffer, index: number): Ahead | undefined {
 
   const epochId = bytes.toString('hex', 0, EPOCH_ID_BYTES)
   const position = { index: head + Math.floor(lastStep / 2) - 1, epochCounter, epochId }
-  return validAhead({ position, heads, retrying }, index)
+  const tails = distances && heads.map((head, i) => (distances[i] ? head + distances[i] - 1 : 0))
+  return validAhead({ position, heads, ...(tails && { tails }), retrying }, index)
 }
 
 /** Indexes exceed 32 bits, so this divides instead of shifting. */
