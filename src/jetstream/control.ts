@@ -39,7 +39,10 @@ export interface ControlRecord {
   /** The offset of the message at `firstSeq`. */
   readonly firstOffset: number
   readonly end: LogEnd
-  /** Ranges of messages that hold the start of an atomic batch. A single server keeps these when it hits a quota. */
+  /**
+   * Ranges of messages whose frames are not part of the log: the start of an atomic batch, which a single server keeps
+   * when it hits a quota, or pipelined writes behind a stray message.
+   */
   readonly torn: readonly (readonly [firstSeq: number, lastSeq: number])[]
   readonly epochs: readonly LogEpoch[]
   /** The record is padded to reach this sequence, which no pipelined write expects. See StreamStore. */
@@ -144,12 +147,20 @@ export interface StreamView {
   readonly end: { readonly nextIndex: number }
 }
 
+/** Messages at the end of the stream that are not part of the log. The next write must be a control record. */
+interface TornEnd {
+  readonly firstSeq: number
+  /** The last message on the control subject. */
+  readonly controlSeq: number
+  /** False if all of them are stray. Readers skip those anyway, so the record need not list them. */
+  readonly hasFrames: boolean
+}
+
 export interface StoredState extends StreamView {
   readonly end: LogEnd
   /** The last message of `control`. */
   readonly controlSeq: number
-  /** If the stream ends with incomplete batches: their first message, and the last message on the control subject. */
-  readonly torn?: { readonly firstSeq: number; readonly controlSeq: number } | undefined
+  readonly torn?: TornEnd | undefined
   /** When the server stored the last message, if the state was read. */
   readonly lastTime?: string | undefined
 }
@@ -247,7 +258,7 @@ export function nextRecord(
   // The epoch before the first entry identifies the position at the start of the log.
   const firstEpoch = record.epochs.findLastIndex(({ startIndex }) => startIndex < record.firstIndex)
   record.epochs = record.epochs.slice(Math.max(0, firstEpoch))
-  record.torn = (torn ? [...record.torn, [torn.firstSeq, lastSeq] as const] : record.torn).filter(
+  record.torn = (torn?.hasFrames ? [...record.torn, [torn.firstSeq, lastSeq] as const] : record.torn).filter(
     ([, last]) => last >= record.firstSeq,
   )
   record.laterBytes += recordBytes(record) + FRAME_HEADER_BYTES + MESSAGE_OVERHEAD_BYTES

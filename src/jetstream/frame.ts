@@ -261,6 +261,17 @@ export class Frame implements FrameHeader {
   }
 }
 
+/** Whether the bytes may be a frame, intact or not: they have its magic number, or the checksum of its body. */
+export function resemblesFrame(data: Uint8Array): boolean {
+  const bytes = Buffer.from(data.buffer, data.byteOffset, data.byteLength)
+  if (bytes.length >= 4 && bytes.readUInt32LE(0) === MAGIC) return true
+  return bytes.length > FRAME_HEADER_BYTES && hasIntactBody(bytes)
+}
+
+function hasIntactBody(bytes: Buffer): boolean {
+  return crc32OfAll(bytes.subarray(FRAME_HEADER_BYTES)) === bytes.readUInt32LE(56)
+}
+
 /** Returns undefined if the message is not an intact frame of this log. The frame keeps a reference to `data`. */
 export function parseFrame({ seq, data }: { seq: number; data: Uint8Array }, logSeed: number): Frame | undefined {
   const bytes = Buffer.from(data.buffer, data.byteOffset, data.byteLength)
@@ -271,7 +282,6 @@ export function parseFrame({ seq, data }: { seq: number; data: Uint8Array }, log
     const message = `JetStream message ${seq} has the unsupported frame version ${bytes[4]}. Upgrade walrus-wal.`
     throw new WalError('WAL_UNSUPPORTED_VERSION', message)
   }
-  const isIntact = crc32OfAll(bytes.subarray(FRAME_HEADER_BYTES)) === bytes.readUInt32LE(56)
-  const frame = isIntact ? new Frame(seq, bytes) : undefined
+  const frame = hasIntactBody(bytes) ? new Frame(seq, bytes) : undefined
   return frame?.isValid() ? frame : undefined
 }

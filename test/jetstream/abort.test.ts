@@ -87,7 +87,7 @@ it('ends an unanswered prefetch when the log closes, so that its timer does not 
   const session = await Session.create('test', nats.nc, name, { timeoutMs: 1e9, requestTimeoutMs: 1e9 })
   const { config } = await session.streamInfo(`WAL_${name}`)
   nats.nc.subscribe('$JS.API.DIRECT.GET.SILENT', { max: 1 })
-  const batch = new LogStream(session, { ...config, name: 'SILENT' }).getBatch(1)
+  const batch = new LogStream(session, { ...config, name: 'SILENT' }, console).getBatch(1)
   session.close()
   expect(await batch).toEqual([])
 })

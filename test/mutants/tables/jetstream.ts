@@ -11,9 +11,16 @@ export const JETSTREAM: readonly Mutant[] = [
   {
     name: 'a partly stored batch counts as committed',
     file: 'src/jetstream/stored-state.ts',
-    from: 'if (frame.hasMore) seq -=',
-    to: 'if (frame.hasMore && frame.isControl) seq -=',
+    from: 'if (message.hasMore) seq -=',
+    to: 'if (message.hasMore && message.isControl) seq -=',
     suites: ['test/jetstream/limits.test.ts'],
+  },
+  {
+    name: 'pipelined writes behind a stray message count as committed',
+    file: 'src/jetstream/stored-state.ts',
+    from: 'if (stray === undefined) return',
+    to: 'if (true) return',
+    suites: ['test/jetstream/strays.test.ts'],
   },
   {
     name: 'an unreachable bucket counts as empty',
