@@ -3,7 +3,6 @@ import cluster from 'node:cluster'
 import { once, setMaxListeners } from 'node:events'
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
 import { Server } from 'node:net'
-import { json as readJson } from 'node:stream/consumers'
 import { pipeline } from 'node:stream/promises'
 import { health, type ReadableWal, WalError } from 'walrus-wal'
 import type { Caller } from 'walrus-wal/shared'
@@ -16,8 +15,9 @@ const stopping = new AbortController()
 setMaxListeners(0, stopping.signal)
 
 async function sendFeed(log: Log, request: IncomingMessage, response: ServerResponse): Promise<void> {
+  // A client can edit this id and read older events, so the feed leaves out the customers' keys with their addresses.
   const lastEventId = request.headers['last-event-id']
-  const feed = log.readable({ keyPrefix: 'customer-', from: 'end', as: 'sse', lastEventId, signal: stopping.signal })
+  const feed = log.readable({ keyPrefix: 'seat-', from: 'end', as: 'sse', lastEventId, signal: stopping.signal })
   response.once('close', () => feed.destroy())
   try {
     await once(feed, 'readable') // The first comment arrives once the id is validated.
@@ -35,6 +35,20 @@ async function sendFeed(log: Log, request: IncomingMessage, response: ServerResp
   }
 }
 
+/** Resolves with undefined unless the body is JSON. */
+async function readJson(request: IncomingMessage): Promise<unknown> {
+  let text = ''
+  for await (const chunk of request.setEncoding('utf8')) {
+    text += chunk
+    if (text.length > 4096) throw refuse(413, 'The body is too large')
+  }
+  try {
+    return JSON.parse(text)
+  } catch {
+    return undefined
+  }
+}
+
 async function route(service: Service, request: IncomingMessage): Promise<unknown> {
   const { method, url = '' } = request
   if (method === 'GET' && url === '/seats') return service.call('seats')
@@ -49,7 +63,7 @@ async function route(service: Service, request: IncomingMessage): Promise<unknow
   if (method === 'GET') return service.call('customer', id)
   if (method === 'DELETE') return service.call('erase', id)
 
-  const { email } = Object(await readJson(request).catch(() => undefined))
+  const { email } = Object(await readJson(request))
   const isEmail = typeof email === 'string' && email.length <= 254
   if (method !== 'PUT' || !isEmail) throw refuse(400, 'Expected PUT with { email }')
   return service.call('register', id, email)
@@ -67,7 +81,8 @@ export function listen(service: Service, log: Log): void {
       return { error: error.status ? error.message : error.code }
     })
     if (response.headersSent) return
-    if (stopping.signal.aborted) response.setHeader('connection', 'close')
+    const isBodyUnread = response.statusCode === 413
+    if (stopping.signal.aborted || isBodyUnread) response.setHeader('connection', 'close')
     response.setHeader('content-type', 'application/json').end(JSON.stringify(body ?? null))
   })
 

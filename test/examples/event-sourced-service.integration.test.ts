@@ -172,7 +172,7 @@ it.each(['node:http', 'Fastify'] as const)(
   async name => {
     const service = await startService(scripts[name])
     const { call } = service
-    const feed = await subscribe(service, 'customer-last')
+    const feed = await subscribe(service, 'seat-last')
     let isReloading = true
 
     /** Returns the number of customers that it registered. */
@@ -197,10 +197,12 @@ it.each(['node:http', 'Fastify'] as const)(
     await Promise.allSettled(ends)
     const [, ...counts] = await Promise.all(ends)
     await call('PUT', '/customer-last', { email: 'last@example.com' })
+    await call('PUT', '/customer-last/seat-last')
     const { indexes, connections } = await feed.ended
-    const length = (counts as number[]).reduce((sum, count) => sum + 2 * count, 1)
-    // Each command has one event in the feed's category, and then one outside it.
-    expect(indexes).toEqual(Array.from({ length }, (_, i) => 2 * i + 1))
+    const length = (counts as number[]).reduce((sum, count) => sum + count, 1)
+    // One event for each booking, in order.
+    expect(indexes).toHaveLength(length)
+    expect(indexes).toEqual([...new Set(indexes)].sort((a, b) => a - b))
     expect(connections).toBeGreaterThan(RELOADS / 2)
     expect(await service.restarts()).toEqual(Array(WORKERS).fill(RELOADS))
     expect(service.errors()).toBe('')
@@ -231,6 +233,18 @@ it('checks and deduplicates commands, and erases a customer from every worker an
   const feedStatus = async (id: string) =>
     (await open({ path: '/feed', headers: { 'last-event-id': id } })).resume().statusCode
   expect(await feedStatus('not an id')).toBe(400)
+
+  async function readFeed(id: string, end: RegExp): Promise<string> {
+    let text = ''
+    for await (const chunk of await open({ path: '/feed', headers: { 'last-event-id': id } })) {
+      text += chunk
+      if (end.test(text)) break
+    }
+    return text
+  }
+  const editedId = /^id: (.+)$/m.exec(await readFeed('', /event: position/))![1]!.replace(/^\d+/, '0')
+  expect(await readFeed(editedId, /seat-z/)).not.toContain('@example.com')
+  expect(await status('PUT', '/customer-6', { email: 'a@example.com', padding: 'x'.repeat(5000) })).toBe(413)
 
   expect(await status('DELETE', '/customer-1')).toBe(200)
   await expectInEveryWorker('/customer-1', null)
