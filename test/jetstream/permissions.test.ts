@@ -1,9 +1,11 @@
 import { jetstreamManager } from '@nats-io/jetstream'
+import type { Msg } from '@nats-io/nats-core'
 import { expect, it } from 'vitest'
 import { collectData } from '../contract/fixture.js'
+import { readProjectFile } from '../helpers/project-files.js'
 import { walError } from '../helpers/waiting.js'
 import { intercept } from './connections.js'
-import { logStreamConfig, openFollower, openWriter, startServer, storedData } from './helpers.js'
+import { eventually, logStreamConfig, openFollower, openWriter, startServer, storedData } from './helpers.js'
 
 /** Creates a log with two entries, and returns an unrestricted and a restricted connection. */
 async function startRestricted(permissions: object, jetstream = '') {
@@ -20,12 +22,13 @@ async function startRestricted(permissions: object, jetstream = '') {
   const wal = await openWriter(nc, 'orders')
   await wal.appendBatch(['a', 'b'])
   await wal.close()
-  return { admin: nc, app: await server.connect({ user: 'app', pass: 'x' }) }
+  return { server, admin: nc, app: await server.connect({ user: 'app', pass: 'x' }) }
 }
 
-async function useEveryFeature(connection: Parameters<typeof openWriter>[0], domain?: string): Promise<void> {
+async function useEveryFeature(connection: Parameters<typeof openWriter>[0], domain?: string, initial: string[] = []) {
   // With this timeout the test hangs if a denied request is retried.
   const wal = await openWriter(connection, 'orders', { timeoutMs: 1e9, domain })
+  for (const data of initial) await wal.append(data)
   await collectData(wal.replay())
   await wal.append('c')
   await wal.consumer('view').checkpoint(1)
@@ -63,32 +66,79 @@ it.each(['$JS.API.STREAM.INFO.WAL_orders', '$JS.API.DIRECT.GET.WAL_orders', '$KV
   },
 )
 
-const api = (calls: string[], stream: string) => calls.map(call => `$JS.API.${call}.${stream}`)
-const followerPermissions = {
-  publish: [
-    ...api(['STREAM.INFO', 'STREAM.MSG.GET', 'DIRECT.GET'], 'WAL_orders'),
-    ...api(['STREAM.INFO', 'STREAM.MSG.GET'], 'KV_WALC_orders'),
-  ],
-  subscribe: ['_INBOX.>', 'wal.orders.*', '$KV.WALC_orders.>'],
+/** Adds up the first rows of the reference's table. */
+function documentedPermissions(roles: number) {
+  const table = /^\| Role \|.*?\n\n/ms.exec(readProjectFile('docs/reference/jetstream.md'))![0]
+  const rows = table
+    .replaceAll('<name>', 'orders')
+    .split('\n')
+    .slice(2, 2 + roles)
+  const expand = (subject: string): string[] => {
+    const [braces, choices] = /\{(.*?)\}/.exec(subject) ?? []
+    return braces ? choices!.split(',').flatMap(choice => expand(subject.replace(braces, () => choice))) : [subject]
+  }
+  const column = (n: number) =>
+    rows.flatMap(row => [...row.split('|')[n]!.matchAll(/`(.*?)`/g)].flatMap(match => expand(match[1]!)))
+  return { publish: column(2), subscribe: column(3) }
 }
+const ownInbox = { user: 'app', pass: 'x', inboxPrefix: '_INBOX_orders' }
 
 it('a follower needs only the documented permissions', async () => {
-  const { app } = await startRestricted(followerPermissions)
-  expect(await collectData((await openFollower(app, 'orders')).replay())).toEqual(['a', 'b'])
+  const { server } = await startRestricted(documentedPermissions(1))
+  expect(await collectData((await openFollower(await server.connect(ownInbox), 'orders')).replay())).toEqual(['a', 'b'])
 })
 
 it('a writer needs only the documented permissions', async () => {
-  const publish = [
-    ...followerPermissions.publish,
-    ...api(['STREAM.CREATE', 'STREAM.PURGE'], 'WAL_orders'),
-    ...api(['STREAM.CREATE', 'STREAM.PURGE'], 'KV_WALC_orders'),
-    'wal.orders.*',
-    '$KV.WALC_orders.>',
-  ]
-  const { admin, app } = await startRestricted({ ...followerPermissions, publish })
-  await useEveryFeature(app)
-  await walError(openWriter(app, 'orders', { takeOver: false }), 'WAL_LOCKED')
+  const { admin, server } = await startRestricted(documentedPermissions(3))
+  await useEveryFeature(await server.connect(ownInbox))
+  const error = await walError(openWriter(await server.connect(ownInbox), 'orders', { takeOver: false }), 'WAL_LOCKED')
+  expect(error.message).toContain('is still alive')
   expect(await storedData(admin, 'orders')).toEqual(['b', 'c'])
+})
+
+it('the permissions in SECURITY.md serve one log, and show nothing of another', async () => {
+  const printed = /^permissions: \{.*?^\}/ms.exec(readProjectFile('SECURITY.md'))![0]
+  const users = ['orders', 'payroll'].map(
+    user => `{ user: ${user}, password: x\n${printed.replaceAll('orders', user)} }`,
+  )
+  const config = `authorization { users: [{ user: admin, password: x }, ${users}] }\nno_auth_user: admin`
+  const { server } = await startServer({ config })
+  const as = (user: string) => server.connect({ user, pass: 'x', inboxPrefix: `_INBOX_${user}` })
+
+  const neighbor = await as('payroll')
+  const seen: string[] = []
+  const callback = (error: Error | null, message: Msg) => void seen.push(error ? 'denied' : message.subject)
+  const allowed = JSON.parse(/subscribe: (\[.*?\])/s.exec(printed)![1]!.replaceAll('orders', 'payroll')) as string[]
+  for (const subject of [...allowed, '_INBOX.>', '_INBOX_orders.>']) neighbor.subscribe(subject, { callback })
+  await neighbor.flush()
+
+  await useEveryFeature(await as('orders'), undefined, ['a', 'b'])
+  const error = await walError(openWriter(await as('orders'), 'orders', { takeOver: false }), 'WAL_LOCKED')
+  expect(error.message).toContain('is still alive')
+  expect(await storedData(await as('orders'), 'orders')).toEqual(['b', 'c'])
+
+  await neighbor.flush()
+  expect(seen).toEqual(['denied', 'denied'])
+  await walError(openFollower(neighbor, 'orders'), 'WAL_IO')
+})
+
+it('the writer answers on any inbox, but never on a subject that stores or changes something', async () => {
+  const { server, admin, app } = await startRestricted({})
+  await openWriter(app, 'orders')
+  const answered: string[] = []
+  admin.subscribe('>', {
+    callback: (_, message) => void (message.string().startsWith('process ') && answered.push(message.subject)),
+  })
+
+  const refused = ['wal.orders.log', 'wal.other.ctl@hub', 'wal.orders.writer', '$KV.WALC_orders.view', '$JS.API.INFO']
+  const inboxes = ['_INBOX.a', '_INBOX_orders.a', 'wal.orders.inbox.a', 'replies.a']
+  for (const reply of [...refused, 'imported.$KV.other.a', ...inboxes])
+    admin.publish('wal.orders.writer', '', { reply })
+  await eventually(() => answered.includes('replies.a'))
+  expect(answered).toEqual(inboxes)
+
+  const error = await walError(openWriter(await server.connect(), 'orders', { takeOver: false }), 'WAL_LOCKED')
+  expect(error.message).toContain('is still alive')
 })
 
 it('names the subject of a write that is dropped without an error, as on a leaf node connection', async () => {

@@ -251,7 +251,7 @@ it('needs only the documented permissions, without which a user can neither call
   const users = Object.entries(permissions).map(([user, granted]) => `{ user: ${user}, password: x\n${granted} }`)
   const config = `authorization { users: [${users.join('\n')}] }\nno_auth_user: admin`
   const { server } = await startServer({ config })
-  const as = (user: string) => server.connect({ user, pass: 'x' })
+  const as = (user: string) => server.connect({ user, pass: 'x', inboxPrefix: '_INBOX_orders' })
 
   const { start, startOwner, runs } = fixture('orders')
   const owner = await startOwner({}, await as('host'))
