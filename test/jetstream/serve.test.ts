@@ -45,8 +45,9 @@ function fixture(name = uniqueName()) {
 /** Lets a test drop what a connection publishes and receives, by subject. Requests to JetStream hang while it is cut. */
 function faulty(connection: NatsConnection) {
   const faults = { drops: (_subject: string) => false, isCut: false }
+  const dropped: Parameters<NatsConnection['publish']>[] = []
   const overrides: Partial<NatsConnection> = {
-    publish: (subject, ...rest) => void (faults.drops(subject) || connection.publish(subject, ...rest)),
+    publish: (...args) => void (faults.drops(args[0]) ? dropped.push(args) : connection.publish(...args)),
     request: (...args) => (faults.isCut ? Promise.reject(new Error('cut')) : connection.request(...args)),
     subscribe: (subject, options) =>
       connection.subscribe(subject, {
@@ -58,7 +59,10 @@ function faulty(connection: NatsConnection) {
     const value = Reflect.get(key in overrides ? overrides : target, key)
     return typeof value === 'function' ? value.bind(target) : value
   }
-  return { faults, connection: new Proxy(connection, { get }) as NatsConnection }
+  const sendDropped = () => {
+    for (const args of dropped.splice(0)) connection.publish(...args)
+  }
+  return { faults, sendDropped, connection: new Proxy(connection, { get }) as NatsConnection }
 }
 
 const maxPayload = () => shared.nc.info!.max_payload
@@ -139,6 +143,58 @@ it('reports an unknown outcome and does not repeat a call whose reply is lost or
   faults.drops = subject => subject.includes('.reply.')
   await expect(standby.call('add', 'a', 1)).rejects.toMatchObject({ code: 'WAL_OUTCOME_UNKNOWN' })
   expect(runs).toEqual(['waiting', 1])
+})
+
+it.each([
+  ['its timeout', 500],
+  ['its caller has given up, within its timeout', 60_000],
+])('does not start a call that arrives after %s', async (_, timeoutMs) => {
+  const { start, startOwner, runs } = fixture()
+  const owner = await startOwner()
+  const { faults, connection, sendDropped } = faulty(shared.nc)
+  const standby = start({ timeoutMs }, connection)
+  await eventually(() => standby.call('count', 'a'))
+
+  faults.drops = subject => subject.includes('.calls.to.')
+  await expect(standby.call('add', 'a', 1)).rejects.toMatchObject({ code: 'WAL_OUTCOME_UNKNOWN' })
+  await owner.call('add', 'a', 2)
+  faults.drops = () => false
+  sendDropped()
+  await eventually(() => standby.call('count', 'a'))
+  expect(runs).toEqual([2])
+})
+
+it('runs a call that follows a delayed notice', async () => {
+  const { start, startOwner, name } = fixture()
+  await startOwner()
+  const standby = start()
+  await standby.call('count', 'a')
+
+  for await (const message of shared.nc.subscribe(`wal.${name}.calls.*`)) {
+    if (message.data.length === 0) continue
+    const notice = message.json<{ time: number }>()
+    shared.nc.publish(message.subject, JSON.stringify({ ...notice, time: notice.time - 60_000 }))
+    break
+  }
+  await shared.nc.flush()
+  expect(await standby.call('add', 'a', 1)).toBe(1)
+})
+
+it("takes only the owner's answer for a result", async () => {
+  const { start, startOwner, name, runs, openGate } = fixture()
+  await startOwner()
+  const { streams } = await jetstreamManager(shared.nc)
+  await streams.add({ name: `AUDIT_${name}`, subjects: [`wal.${name}.calls.>`] })
+  const other = shared.nc.subscribe(`wal.${name}.calls.to.*`, {
+    callback: (_, call) => void call.respond('{"value":7}'),
+  })
+  onTestFinished(() => other.unsubscribe())
+
+  const result = start().call('addAfterGate', 'a', 1)
+  await eventually(() => expect(runs).toEqual(['waiting']))
+  await streams.info(`AUDIT_${name}`)
+  openGate()
+  expect(await result).toBe(1)
 })
 
 it('runs no call on a replaced writer that has not learned of the takeover', async () => {
@@ -229,7 +285,7 @@ it('ignores malformed messages, and replies only to the subjects of callers', as
   await standby.call('count', 'a')
   const address = seen.find(subject => /\.to\.(?!nobody)/.test(subject))!
 
-  for (const junk of ['', 'null', '{}', '{"address":"elsewhere","isServing":true,"health":{"reasons":[]}}']) {
+  for (const junk of ['', 'null', '{}', '{"address":"elsewhere","isServing":true,"time":0,"health":{"reasons":[]}}']) {
     shared.nc.publish(address, junk, { reply: `wal.${name}.calls.reply.test.1` })
     shared.nc.publish(seen.find(subject => subject.includes('.owner'))!, junk)
   }
