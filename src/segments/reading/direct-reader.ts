@@ -49,6 +49,7 @@ export class ContentReader {
           source = { file: await openSegment(this.#fs, path), direct: false }
           return this.#read(source, (step as { value: WindowRequest }).value)
         })
+
         this.bytesRead += window.length
         this.#onRead?.(window)
         step = walk.next(window)

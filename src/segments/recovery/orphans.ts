@@ -35,6 +35,7 @@ export async function removeFiles(
     paths.push(path)
     for (const cache of cacheNames(path)) if ((await fs.stat(cache)) !== undefined) paths.push(cache)
   }
+
   if (paths.length > 0) await context.ownership?.assert()
   const removed: string[] = []
   for (const path of paths) {
@@ -48,6 +49,7 @@ export async function removeFiles(
     logger.info({ path }, 'deleted an orphan file')
     removed.push(path)
   }
+
   if (removed.length > 0) await fs.syncDirectory(directory)
   return removed
 }
