@@ -48,6 +48,8 @@ class DirectoryStore implements ArchiveStore {
         await fs.syncDirectory(dirname(path))
         return 'exists'
       }
+
+      // The object gets its name only when it is complete and durable.
       const temporary = `${path}-${randomBytes(8).toString('hex')}.tmp`
       try {
         await writeAndClose(await fs.open(temporary, 'create'), bytes)
@@ -57,6 +59,7 @@ class DirectoryStore implements ArchiveStore {
         if ((error as NodeJS.ErrnoException).code === 'EEXIST') return 'exists'
         throw error
       }
+
       await fs.syncDirectory(dirname(path))
       return 'created'
     })
@@ -101,6 +104,7 @@ class DirectoryStore implements ArchiveStore {
         folder,
         names.filter(name => TEMPORARY.test(name)),
       )
+
       const found: StoredObject[] = []
       for (const [i, name] of names.entries()) {
         signal?.throwIfAborted()

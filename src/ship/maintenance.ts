@@ -80,6 +80,7 @@ export class Maintenance {
     const { archive, uploader, clock, maxAgeMs = Infinity, hasDeadline, objectMaxBytes } = this.#config
     this.#addUploads()
     this.#checkClock()
+
     // The time since the last restore point counts as a clock step after a restart, and delays pruning. With a deadline,
     // an idle log therefore gets a point in every period. Both that delay and the period must fit in one hour.
     const periodMs = Math.min(HOUR_MS, maxAgeMs / 4) / (hasDeadline ? 2 : 1)
@@ -87,6 +88,7 @@ export class Maintenance {
       if (hasDeadline && this.#prunedAt !== undefined) uploader.requestPoint()
       await this.#auditAndPrune()
     }
+
     const limits = { maxBytes: objectMaxBytes, maxSpanMs: Math.min(24 * HOUR_MS, maxAgeMs / 4) }
     // The newest block stays uncompacted, so that replicas and lagging listings can find its objects by number.
     while (!this.#isCompactionPaused && this.#nextBlockEnd + BLOCK_WIDTH <= archive.lastSequence) {
@@ -116,9 +118,11 @@ export class Maintenance {
     const window = maxAgeMs === undefined ? undefined : { start: this.#windowStart(maxAgeMs), maxAgeMs }
     const isFirstRun = this.#prunedAt === undefined
     this.#prunedAt = clock.monotonic()
+
     // Startup has just done the equivalent of an audit.
     const segments = isFirstRun ? 0 : await uploader.audit()
     if (segments > 0) log('warn', { segments }, 'archived segments are missing or corrupt, uploading them again')
+
     try {
       const windowStart = window && (await ignoreJump(archive, window.start, window.maxAgeMs))
       const plan = await planPrune(archive, windowStart)
@@ -127,6 +131,7 @@ export class Maintenance {
     } finally {
       await this.findLosses()
     }
+
     this.#failure = undefined
     this.#isCompactionPaused = false
   }

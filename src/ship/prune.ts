@@ -41,12 +41,14 @@ export async function pruneArchive(store: ArchiveStore, options: PruneOptions): 
   checkArgument('pruneArchive()', 'store', store, storeRule)
   checkOptions('pruneArchive()', options ?? {}, optionRules)
   const { maxAgeMs, dryRun = false } = options
+
   const archive = new Archive(store, { ...options, clock: systemClock })
   try {
     await archive.refresh()
     const plan = await planPrune(archive, systemClock.now() - maxAgeMs)
     const oldestAt = plan.marker?.time ?? (await archive.withRetry(() => archive.oldestTime()))
     if (!dryRun) await prune(archive, plan)
+
     return {
       dryRun,
       objects: plan.objects.length,
@@ -83,6 +85,7 @@ export function planPrune(archive: Archive, windowStart: number | undefined): Pr
     const oldest = windowStart === undefined ? undefined : await archive.pointAt(windowStart)
     const keepFrom = Math.max(archive.firstSequence, oldest?.base ?? 0)
     const expired = archive.objects.filter(object => object.last < keepFrom && !isClaim(object))
+
     const objects = [...expired]
     let verified: ObjectRef | undefined
     for (const object of archive.obsolete.filter(object => !isClaim(object))) {
@@ -95,6 +98,7 @@ export function planPrune(archive: Archive, windowStart: number | undefined): Pr
       }
       objects.push(object)
     }
+
     const advances = oldest !== undefined && (expired.length > 0 || archive.holes().some(({ last }) => last < keepFrom))
     const marker = advances ? { sequence: keepFrom, time: oldest.time, firstIndex: oldest.firstIndex } : undefined
     return { marker, objects: objects.sort((a, b) => a.last - b.last) }

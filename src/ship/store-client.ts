@@ -83,10 +83,12 @@ export class StoreClient {
     const { clock, signal, onRetry, requestTimeoutMs = 10_000 } = this.#options
     const call = `${method.toUpperCase()} ${name}`
     const failures = new Map<StoreError['kind'], number>()
+
     try {
       for (let attempt = 1; ; attempt++) {
         signal?.throwIfAborted()
         this.requests[method]++
+
         // A response of unknown size may just be large, so each attempt allows more time.
         const timeoutMs =
           bytes === 0
@@ -102,6 +104,7 @@ export class StoreClient {
               : new StoreError('unknown', `${call} failed: ${String(cause)}`, { cause })
           failures.set(error.kind, (failures.get(error.kind) ?? 0) + 1)
           if (!this.#shouldRetry(method, error, failures.get(error.kind)!)) throw error
+
           const delayMs =
             backoffDelay(attempt - 1, error.kind === 'full' ? 1000 : 100, 30_000) * (0.5 + Math.random() / 2)
           const retry = { call, error, attempt, delayMs }

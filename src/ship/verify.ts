@@ -35,6 +35,8 @@ async function readObjects(archive: Archive, { full, onProgress }: VerifyArchive
   const objects = archive.objects.length
   const total = archive.objects.reduce((sum, { bytes }) => sum + bytes, 0)
   const segments = new Set<string>()
+
+  // A retry continues after the last object that was read.
   let next = 0
   let done = 0
   await archive.withRetry(async () => {
@@ -49,12 +51,14 @@ async function readObjects(archive: Archive, { full, onProgress }: VerifyArchive
       onProgress?.({ done, total, unit: 'bytes' })
     }
   })
+
   return { objects, bytes: total, segments: segments.size }
 }
 
 async function summarize(archive: Archive, lastSequence: number): Promise<Omit<ArchiveReport, keyof Totals>> {
   const point = await archive.newestPoint(lastSequence)
   const expired = archive.objects[0]!.first > archive.firstSequence
+
   const losses = new Map<string, Loss>()
   for (const hole of archive.holes())
     if (hole.kind === 'corrupt') losses.set(hole.name, { hole, firstIndex: 1, lastIndex: 0 })
@@ -62,6 +66,7 @@ async function summarize(archive: Archive, lastSequence: number): Promise<Omit<A
   for (const loss of await unrepairedLosses(archive))
     if (!expired || loss.hole.first > archive.firstSequence) losses.set(loss.hole.name, loss)
   for (const loss of lossesInPlan(archive, await planRestore(archive, point))) losses.set(loss.hole.name, loss)
+
   const findings = [...losses.values()]
     .sort((a, b) => a.hole.first - b.hole.first)
     .map(
@@ -72,6 +77,7 @@ async function summarize(archive: Archive, lastSequence: number): Promise<Omit<A
         message: archive.describe(hole, range),
       }),
     )
+
   return {
     ok: findings.length === 0,
     findings,
