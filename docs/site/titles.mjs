@@ -11,9 +11,10 @@ export function load({ converter }) {
   converter.on(Converter.EVENT_RESOLVE_BEGIN, ({ project }) => {
     for (const page of project.getReflectionsByKind(ReflectionKind.Document)) {
       const folder = page.name.split('/')[0]
-      const heading = /^# (.+)/.exec(page.content[0].text)
+      // TypeDoc splits the text at inline code, which a title in the sidebar cannot show.
+      const heading = /^# (.+)/.exec(page.content.map(({ text }) => text).join(''))
       if (heading === null) throw new Error(`${page.name} does not start with a heading`)
-      page.name = heading[1]
+      page.name = heading[1].replaceAll('`', '')
       page.frontmatter.group = SECTIONS[folder] ?? 'Guides'
     }
   })
