@@ -1,1 +1,0 @@
-export function compileCodec(): Promise<Buffer>
