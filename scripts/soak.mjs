@@ -35,6 +35,7 @@ const STEPS = {
     `node --single-threaded-gc build/crash/test/crash/main.js --minutes ${seconds / 60} --seed ${seed}`,
   corruption: () => seed => `node build/crash/test/crash/structure/main.js --count ${seconds * 100} --seed ${seed}`,
   fuzz: () => seed => `node build/fuzz/test/fuzz/main.js --minutes ${seconds / 60} --seed ${seed}`,
+  simulation: () => seed => `node scripts/simulate.mjs --minutes ${seconds / 60} --seed ${seed}`,
   kill9: () => seed => `node build/kills/main.js log --rounds ${seconds * 2} --seed ${seed}`,
   drill: () => seed => `node build/kills/main.js archive --rounds ${seconds} --seed ${seed}`,
   consumers: () => seed => `node build/kills/main.js consumers --rounds ${Math.max(10, seconds)} --seed ${seed}`,

@@ -20,6 +20,11 @@ export const EXCEPTIONS = {
   manualTruncation: [CONSUMERS_GUIDE, 'Unprocessed entries were deleted.'],
   erasureWithoutHold: ['docs/reference/compaction.md', 'A consumer that lags then never receives the erased entries.'],
   lostRangeOfOneKey: [CONSUMERS, 'Other keys may have received their entries in that range'],
+  smallLog: [
+    RETENTION,
+    'A log of less than 256 KiB has only a few segments, so one of them can be most of its backlog.',
+  ],
+  expiry: [TYPES, '`onError` and `maxRejectionsInRow` do not apply.'],
   mergedWrite: [RETENTION, 'The log merges queued appends into larger writes'],
 
   // ---- a run may fail
@@ -28,7 +33,10 @@ export const EXCEPTIONS = {
   failedOnLost: [TYPES, 'and otherwise the run rejects.'],
   storageError: [CONSUMERS, 'can be retried, but stop the run instead of causing a skip or a dead letter.'],
   undecodableEntry: [CONSUMERS, 'The policy applies to that entry without a handler call'],
-  damagedEntry: ['docs/reference/semantics.md', 'Then the read fails with `WAL_CORRUPT`.'],
+  damagedEntry: [
+    'docs/reference/durability.md',
+    'A forward read delivers the entries up to the damaged commit, and then fails.',
+  ],
 
   // ---- work may wait
   fullDisk: [RETENTION, 'the log stays paused until you free space.'],
@@ -41,9 +49,10 @@ export const EXCEPTIONS = {
   keyLimit: [CONSUMERS_GUIDE, 'Delivery pauses while 1,024 keys are unfinished'],
   independentRetries: [CONSUMERS, 'each key advances by itself.'],
   retrySlots: [CONSUMERS, 'get at most half of the slots'],
-  retryAfterPausesRun: ['docs/reference/sinks.md', 'Retry-After'],
+  retryAfterPausesRun: ['docs/reference/sinks.md', 'With `concurrency`, the pause applies to every'],
 
   // ---- health() may pass or fail
+  aheadOfFollower: ['docs/reference/semantics.md', 'The consumer waits and counts as stalled, so `health()` fails.'],
   retryingKeys: [CONSUMERS_GUIDE, 'So is one in which some keys fail while others succeed'],
   rejectionLimit: [CONSUMERS_GUIDE, 'After ten rejected entries in a row'],
 } as const satisfies Record<string, readonly [file: string, sentence: string]>

@@ -1,4 +1,5 @@
 import { EventEmitter } from 'node:events'
+import { Agent } from 'node:http'
 import { forwardToHttp } from '../../../src/http/index.js'
 import type { Entry, HandlerContext, RunOptions, WalConsumer, WalError } from '../../../src/index.js'
 import { clock, never, SECOND, sleep } from '../time.js'
@@ -10,6 +11,7 @@ import { type ConsumerPlan, isHeld } from './scenario.js'
 import type { Service } from './service.js'
 
 const DRAIN_TIMEOUT_MS = 30 * SECOND
+const AGENT = new Agent()
 const RERUN_DELAY_MS = 15 * SECOND
 
 /** A call of the handler, or one of the requests that a stepwise handler makes for it. */
@@ -27,7 +29,7 @@ interface ConsumerEvents {
   call: [call: Call, entries: readonly Entry<Payload>[]]
   request: [call: Call]
   reply: [call: Call, reply: Reply]
-  giveUp: [message: Message, outcome: Outcome]
+  giveUp: [message: Message, error: WalError]
   lost: [firstIndex: number, lastIndex: number]
   /** The run has rejected. */
   failure: [error: WalError]
@@ -135,7 +137,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
     })
     const { life } = this.#service
     for (const outcome of ['skip', 'deadLetter'] as const)
-      handle.on(outcome, ({ index }) => life === this.#service.life && this.#gaveUp(index, outcome))
+      handle.on(outcome, ({ index, error }) => life === this.#service.life && this.#gaveUp(index, outcome, error))
 
     this.handle = handle
     this.inFlight.clear()
@@ -238,11 +240,13 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
       this.#posted.set(id, this.#call(entries, context, life))
       return id
     }
-    return forwardToHttp(handle, { ...options, body, url: this.plan.policy === 'http' ? url : () => url })
+    const agent = this.plan.agent && { fixed: AGENT, function: () => AGENT }[this.plan.agent]
+    return forwardToHttp(handle, { ...options, body, agent, url: this.plan.policy === 'http' ? url : () => url })
   }
 
   /** Answers a request of `forwardToHttp()`. */
-  serve({ body }: Request): Promise<Reply> {
+  serve({ body, options }: Request): Promise<Reply> {
+    if (options.agent !== (this.plan.agent && AGENT)) this.alarm('safety:wrong-agent')
     const call = this.#posted.get(body.toString())!
     this.#posted.delete(body.toString())
     return this.#send(call)
@@ -339,11 +343,11 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
     return reply
   }
 
-  #gaveUp(index: number, outcome: Outcome): void {
+  #gaveUp(index: number, outcome: Outcome, error: unknown): void {
     this.#trace(outcome, index)
     const message = this.#service.model.byIndex.get(index)
     if (message === undefined) return
-    this.emit('giveUp', message, outcome)
+    this.emit('giveUp', message, error as WalError)
     this.#settle(message, outcome)
   }
 

@@ -80,10 +80,12 @@ class Generator {
         chunkMaxEntries: random.maybe(0.4, 1, 8, 100),
         chunkMaxBytes: random.maybe(0.15, 2000, 1024 * KIB),
         handlerTimeoutMs: random.maybe(0.6, 2 * SECOND, 30 * SECOND),
+        maxAgeMs: random.maybe(0.2, 25 * SECOND, 4 * MINUTE),
       },
       retry: isCrowd
         ? { minDelayMs: MINUTE, maxDelayMs: 2 * MINUTE }
         : { maxDelayMs: random.maybe(0.4, 2 * SECOND, MINUTE, 2 * MINUTE), jitter: random.maybe(0.2, true) },
+      agent: random.maybe(0.3, 'fixed', 'function'),
       checkpointIntervalMs: random.maybe(0.2, 1, 5 * SECOND, 2 * MINUTE),
       filter: random.maybe(isCrowd ? 0 : 0.35, 'prefix', 'data', 'metadata'),
       onLost: random.maybe(0.85, 'log', 'log', 'sink'),
@@ -179,7 +181,7 @@ class Generator {
       case 'poison':
         return { kind, keyPrefix, every: random.pick(7, 97) }
       case 'age':
-        return { kind, keyPrefix, maxAgeMs: random.pick(30 * SECOND, 5 * MINUTE) }
+        return { kind, keyPrefix, olderThanMs: random.pick(30 * SECOND, 5 * MINUTE) }
       case 'size':
         return { kind, maxEntries: random.pick(1, 5, 30), status: random.pick(413, 500) }
       case 'rate': {

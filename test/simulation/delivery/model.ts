@@ -12,6 +12,8 @@ export interface Payload {
 /** An entry that the application has tried to append. */
 export interface Message extends Item {
   readonly data: Payload
+  /** The wall clock at `createdAt`. */
+  readonly timestamp: number
   deletes?: 'key' | 'earlier' | undefined
   /** Set once the log has shown that it has the entry. */
   index?: number
@@ -41,7 +43,8 @@ export class LogModel {
   create(key: string | undefined, bytes: number): Message {
     const id = this.messages.length
     const start = (id * 131) % 4000
-    const message = { id, key, createdAt: clock.now, data: { id, filler: NOISE.slice(start, start + bytes) } }
+    const data = { id, filler: NOISE.slice(start, start + bytes) }
+    const message = { id, key, data, createdAt: clock.now, timestamp: Date.now() }
     this.messages.push(message)
     this.bytes += bytes + ENTRY_OVERHEAD_BYTES
     return message

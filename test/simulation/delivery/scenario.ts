@@ -27,8 +27,11 @@ export interface ConsumerPlan {
     chunkMaxEntries?: number | undefined
     chunkMaxBytes?: number | undefined
     handlerTimeoutMs?: number | undefined
+    maxAgeMs?: number | undefined
   }
   retry?: { minDelayMs?: number | undefined; maxDelayMs?: number | undefined; jitter?: boolean | undefined }
+  /** For `forwardToHttp()`. */
+  agent?: 'fixed' | 'function' | undefined
   checkpointIntervalMs?: number | undefined
   filter?: 'prefix' | 'data' | 'metadata' | undefined
   /** `'sink'` reports the loss to the sink, and fails while that is down. */
@@ -91,7 +94,7 @@ export type Step = { [Name in keyof Actions]: { at: number; do: Name } & Actions
 export const REQUIRED = [
   ...['healsAt', 'wal', 'consumers', 'steps', 'name', 'policy', 'sinkLatencyMs', 'options', 'at', 'do', 'consumer'],
   ...['via', 'count', 'everyMs', 'bytes', 'keys', 'forMs', 'fraction', 'byMs', 'freeBytes', 'every', 'fault', 'kind'],
-  ...['msPerEntry', 'probability', 'maxAgeMs', 'maxEntries', 'status', 'intervalMs'],
+  ...['msPerEntry', 'probability', 'olderThanMs', 'maxEntries', 'status', 'intervalMs'],
 ]
 
 export function isHeld({ wal }: Pick<Plan, 'wal'>, { name, isOnFollower }: ConsumerPlan): boolean {

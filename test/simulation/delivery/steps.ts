@@ -1,6 +1,7 @@
 import { copyWal } from '../../../src/admin/index.js'
 import { json, openWal } from '../../../src/index.js'
 import { after, clock, MINUTE, SECOND, sleep } from '../time.js'
+import type { Place } from '../world/disk.js'
 import type { Payload } from './model.js'
 import type { Actions } from './scenario.js'
 import type { Service } from './service.js'
@@ -39,13 +40,18 @@ export function stepsOf(service: Service): Steps {
   }
 
   /** Returns a place in the entries of a sealed segment, and records the damage. */
-  function damage(fraction: number, until: number): { path: string; position: number } | undefined {
-    const sealed = service.wal.segments().slice(0, -1)
+  function damage(fraction: number, until: number): Place | undefined {
+    const sealed = service.wal
+      .segments()
+      .slice(0, -1)
+      .filter(({ firstIndex, lastIndex }) => firstIndex <= lastIndex)
     const segment = sealed[Math.floor(fraction * sealed.length)]
     if (segment === undefined) return undefined
     service.run.trace('damage between', segment.firstIndex, 'and', segment.lastIndex)
     service.damages.push({ lastIndex: segment.lastIndex, until })
-    return { path: segment.path!, position: Math.floor(segment.bytes * 0.7) }
+    // A log with a damaged segment header does not open at all.
+    const entryBytes = 40 * (segment.lastIndex - segment.firstIndex + 1)
+    return { path: segment.path!, bytesBeforeEnd: Math.min(entryBytes, Math.floor(segment.bytes * 0.3)) }
   }
 
   return {
@@ -184,14 +190,14 @@ export function stepsOf(service: Service): Steps {
 
     badSector: whileUp(({ fraction, forMs }) => {
       const place = damage(fraction, endOf(forMs))
-      if (place) disk.breakSector(place.path, place.position, endOf(forMs))
+      if (place) disk.breakSector(place, endOf(forMs))
     }),
 
     flipBit: whileUp(async ({ fraction, forMs }) => {
       const place = damage(fraction, Infinity)
       if (place === undefined) return
       const record = service.damages.at(-1)!
-      const repair = disk.flipBit(place.path, place.position)
+      const repair = disk.flipBit(place)
 
       // The operator replaces the file with a good copy, and restarts the service.
       await sleep(endOf(forMs) - clock.now)

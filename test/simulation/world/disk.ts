@@ -4,6 +4,14 @@ import { after, clock, never, productTimers, sleep } from '../time.js'
 
 const SECTOR_BYTES = 512
 
+export interface Place {
+  path: string
+  /** At most half of the file, which may be compressed. */
+  bytesBeforeEnd: number
+}
+
+const positionIn = ({ length }: Buffer, { bytesBeforeEnd }: Place) => Math.max(length - bytesBeforeEnd, length >> 1)
+
 /** A simulated file system that can be slow, full or damaged, and that counts its work. */
 export class Disk {
   /** Replaced by each crash. */
@@ -39,14 +47,17 @@ export class Disk {
   }
 
   /** Reads of this sector fail with EIO. */
-  breakSector(path: string, position: number, until: number): void {
-    this.#badSectors.push({ path, position, until })
+  breakSector(place: Place, until: number): void {
+    const contents = this.#contents(place.path)
+    if (contents) this.#badSectors.push({ path: place.path, position: positionIn(contents, place), until })
   }
 
   /** Flips a bit in place. Returns a function that restores the file, unless it has been deleted or rewritten. */
-  flipBit(path: string, position: number): () => void {
+  flipBit(place: Place): () => void {
+    const { path } = place
     const original = this.#contents(path)
-    if (original === undefined || position >= original.length) return () => {}
+    if (original === undefined) return () => {}
+    const position = positionIn(original, place)
     const damaged = Buffer.from(original)
     damaged[position]! ^= 1 << this.#random.below(8)
 

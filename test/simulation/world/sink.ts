@@ -14,7 +14,7 @@ export type SinkFault = { keyPrefix?: string | undefined } & (
   | { kind: 'slow'; msPerEntry: number }
   | { kind: 'flaky'; probability: number }
   | { kind: 'poison'; every: number }
-  | { kind: 'age'; maxAgeMs: number }
+  | { kind: 'age'; olderThanMs: number }
   | { kind: 'size'; maxEntries: number; status: number }
   | { kind: 'rate'; intervalMs: number; sendsRetryAfter?: boolean | undefined }
 )
@@ -122,5 +122,5 @@ const BLOCKING: readonly SinkFault['kind'][] = ['down', 'hang', 'refuse', 'poiso
 function concerns(fault: SinkFault, item: Item): boolean {
   if (fault.keyPrefix !== undefined && !item.key?.startsWith(fault.keyPrefix)) return false
   if (fault.kind === 'poison') return item.id % fault.every === 3
-  return fault.kind !== 'age' || clock.now - item.createdAt > fault.maxAgeMs
+  return fault.kind !== 'age' || clock.now - item.createdAt > fault.olderThanMs
 }

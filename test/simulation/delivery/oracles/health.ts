@@ -21,13 +21,25 @@ export function watchHealth(service: Service): void {
   for (const consumer of service.consumers) {
     failsWhileStuck(consumer)
     failsWhileSinkRejectsEverything(consumer)
+    failsWhileAheadOfLog(consumer)
     passesWhileWell(consumer)
+    reportsOnlyCurrentRetries(consumer)
     if (consumer.readsStatus) passesWhileThrottled(consumer)
   }
 }
 
 /** "Consumer c0 is retrying: ..." becomes "retrying". */
 const kindOf = (complaint: string) => complaint.split(/[ :]/)[3]
+
+const isAheadOfLog = ({ handle, log }: Consumer) => handle !== undefined && handle.checkpointIndex > log.committedIndex
+
+/** A restore has removed entries that the consumer has processed. */
+function failsWhileAheadOfLog(consumer: Consumer): void {
+  consumer.on('sample', sample => {
+    if (isAheadOfLog(consumer) && sample.complaints.length === 0 && since(consumer.runStartedAt) > SAMPLE_INTERVAL_MS)
+      consumer.alarm('health:passes-without-history', describe(sample))
+  })
+}
 
 function failsWhileStuck(consumer: Consumer): void {
   let idleAt = 0
@@ -59,10 +71,22 @@ function failsWhileSinkRejectsEverything(consumer: Consumer): void {
   })
 }
 
+/** A stale retry can hide behind `throttled`, and leave health() right by chance. */
+function reportsOnlyCurrentRetries(consumer: Consumer): void {
+  consumer.on('sample', sample => {
+    const { info, owed } = sample
+    if (info === undefined || !info.active || info.lagEntries > 0 || owed.length > 0) return
+    if (allows('rejectionLimit', consumer.rejectionsInRow.length >= MAX_REJECTIONS_IN_ROW)) return
+    if (consumer.inFlight.size === 0 && (info.state === 'retrying' || info.retryingKeys !== undefined))
+      consumer.alarm('health:retry-is-stale', describe(sample))
+  })
+}
+
 function passesWhileWell(consumer: Consumer): void {
   consumer.on('sample', sample => {
     const [complaint] = sample.complaints
     if (complaint === undefined || consumer.handle === undefined) return
+    if (allows('aheadOfFollower', isAheadOfLog(consumer))) return
     if (allows('rejectionLimit', consumer.rejectionsInRow.length >= MAX_REJECTIONS_IN_ROW)) return
 
     const isWorking = sample.owed.length === 0 || since(consumer.progressAt) < SAMPLE_INTERVAL_MS

@@ -18,6 +18,7 @@ export function watchSafety(service: Service): void {
     deliversInOrder(service, consumer)
     repeatsNothing(consumer)
     givesUpOnlyWhatFails(service, consumer)
+    expiresExactlyTheOldEntries(consumer)
     losesOnlyWhatNothingHolds(service, consumer)
     skipsNothing(service, consumer)
   }
@@ -88,7 +89,8 @@ function givesUpOnlyWhatFails(service: Service, consumer: Consumer): void {
   })
   consumer.on('reply', ({ messages }) => messages.length === 1 && failedAlone.add(messages[0]!))
 
-  consumer.on('giveUp', message => {
+  consumer.on('giveUp', (message, error) => {
+    if (allows('expiry', error.message.includes('maxAgeMs'))) return
     const isUndecodable =
       service.badDecoder.until > consumer.runStartedAt && message.id % service.badDecoder.every === 5
     if (allows('undecodableEntry', isUndecodable)) return
@@ -99,6 +101,19 @@ function givesUpOnlyWhatFails(service: Service, consumer: Consumer): void {
     const limit = MAX_REJECTIONS_IN_ROW + 1 + concurrency + since(times[0]!) / consumer.maxDelayMs
     if (times.length > limit && !allows('wholeBatches', wholeBatches === true))
       consumer.alarm('safety:too-many-rejections', `${times.length} in a row`)
+  })
+}
+
+function expiresExactlyTheOldEntries(consumer: Consumer): void {
+  const { maxAgeMs = Infinity } = consumer.plan.options
+  consumer.on('call', (_call, entries) => {
+    if (entries.length > 0 && entries.every(({ timestamp }) => Date.now() - timestamp > maxAgeMs + 1))
+      consumer.alarm('safety:expired-entry-delivered', `entry ${entries[0]!.index}`)
+  })
+  consumer.on('giveUp', ({ index, timestamp, createdAt }, error) => {
+    // The wall clock can step between the creation of a message and its append.
+    const ageMs = Math.max(Date.now() - timestamp, since(createdAt))
+    if (error.message.includes('maxAgeMs') && ageMs < maxAgeMs - 1) consumer.alarm('safety:expired-early', `${index}`)
   })
 }
 

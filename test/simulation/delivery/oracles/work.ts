@@ -51,10 +51,24 @@ function adaptsToLimits(consumer: Consumer): void {
       'independentRetries',
       consumer.isConcurrent && (consumer.plan.policy !== 'http' || isSilent),
     )
-    if (isSteady && !keysCompete && totals.delivered - window.delivered > 5 && sent > 15 * settled)
+    if (
+      isSteady &&
+      !keysCompete &&
+      totals.delivered - window.delivered > 5 &&
+      sent > (15 + blindRetries(consumer)) * settled
+    )
       consumer.alarm(`work:sends-per-entry:${faultKinds(consumer)}`, `sent ${sent} for ${settled}`)
     window = { ...totals, startedAt: clock.now, faults: sink.faults }
   })
+}
+
+/** Without Retry-After, a consumer can only try after each backoff whether the rate limiter lets it through. */
+function blindRetries({ sink, plan, readsStatus, maxDelayMs }: Consumer): number {
+  const meanDelayMs = plan.retry?.jitter ? maxDelayMs / 2 : maxDelayMs
+  const intervals = sink.faults.map(fault =>
+    fault.kind === 'rate' && !(readsStatus && fault.sendsRetryAfter) ? fault.intervalMs : 0,
+  )
+  return Math.max(0, ...intervals) / meanDelayMs
 }
 
 function dropsOnlyWhatAWriteNeeds(service: Service): void {
@@ -62,8 +76,10 @@ function dropsOnlyWhatAWriteNeeds(service: Service): void {
   const SEGMENT_OVERHEAD_BYTES = 8192
   service.on('drop', drop => {
     if (allows('fullDisk', service.wasDiskFull()) || allows('mergedWrite', since(service.burstAt) <= SECOND)) return
+    const maxBytes = service.plan.wal.retention!.maxBytes!
+    if (allows('smallLog', maxBytes < 256 * 1024)) return
     const leftBytes = service.wal.segments().reduce((sum, { bytes }) => sum + bytes + SEGMENT_OVERHEAD_BYTES, 0)
-    if (leftBytes < service.plan.wal.retention!.maxBytes! / 4)
+    if (leftBytes < maxBytes / 2)
       service.run.alarm('work:drops-too-much', `${leftBytes} bytes are left after ${JSON.stringify(drop)}`)
   })
 }

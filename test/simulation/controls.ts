@@ -1,0 +1,166 @@
+// Negative controls prove that the oracles can see a fault. Each breaks one line of the product.
+
+export interface Control {
+  name: string
+  file: string
+  /** Source text to replace. Must occur exactly once in the file. */
+  from: string
+  to: string
+  /** A file in scenarios/, which raises no alarm while the line is intact. */
+  scenario: string
+  /** The start of the name of the alarm that it must raise. */
+  alarm: string
+}
+
+const ATTEMPTS = 'src/consumers/attempts.ts'
+const EXECUTOR = 'src/consumers/keyed-executor.ts'
+const POLICY = 'src/consumers/error-policy.ts'
+const RETENTION = 'src/file-log/retention-manager.ts'
+
+export const CONTROLS: readonly Control[] = [
+  // ---- safety
+  {
+    name: 'a lane forgets its backlog',
+    file: 'src/consumers/lane.ts',
+    from: 'else this.addUnread(task.index)',
+    to: '',
+    scenario: 'one-key-is-down',
+    alarm: 'safety:out-of-order',
+  },
+  {
+    name: 'the hint is ignored',
+    file: 'src/consumers/concurrent.ts',
+    from: 'if (stored === undefined) return false',
+    to: 'return false',
+    scenario: 'one-key-is-down',
+    alarm: 'safety:repeat-after-delivered',
+  },
+  {
+    name: 'a retry sends deleted entries',
+    file: ATTEMPTS,
+    from: "if (stored.length > 0 && stored[0]!.index < firstIndex) return 'removed'",
+    to: '',
+    scenario: 'outage-drops-oldest',
+    alarm: 'safety:deleted-entry-delivered',
+  },
+  {
+    name: 'a retry sends erased entries',
+    file: ATTEMPTS,
+    from: "if (!isIntact) return 'removed'",
+    to: '',
+    scenario: 'erasure-during-outage',
+    alarm: 'safety:erased-entry-delivered',
+  },
+  {
+    name: 'rejections have no limit',
+    file: POLICY,
+    from: 'if (isAtLimit && now - this.#rejectedAt < this.#maxDelayMs) return false',
+    to: '',
+    scenario: 'sink-refuses-everything',
+    alarm: 'safety:too-many-rejections',
+  },
+  {
+    name: 'a rejected chunk is given up whole',
+    file: POLICY,
+    from: 'if (failed.canSplit) return this.#split(failed)',
+    to: '',
+    scenario: 'sink-refuses-everything',
+    alarm: 'safety:given-up-untried',
+  },
+  {
+    name: 'a full log ignores holds',
+    file: RETENTION,
+    from: 'neededFrom: dropsOldest ? Infinity : this.#holds.neededFrom',
+    to: 'neededFrom: Infinity',
+    scenario: 'paused-for-ever',
+    alarm: 'safety:hold-ignored',
+  },
+
+  // ---- liveness
+  {
+    name: 'a backoff never ends',
+    file: EXECUTOR,
+    from: 'isDue && lane.wake === wake && wake()',
+    to: 'isDue',
+    scenario: 'one-key-is-down',
+    alarm: 'liveness:key-waits-beside-free-slot',
+  },
+  {
+    name: 'retries never get smaller',
+    file: 'src/consumers/chunk-limit.ts',
+    from: 'if (halvings < 1 || size <= 1) return undefined',
+    to: 'return undefined',
+    scenario: 'size-limit-behind-rate-limit',
+    alarm: 'liveness:stall',
+  },
+  {
+    name: 'drop-oldest respects holds',
+    file: RETENTION,
+    from: "const dropsOldest = whenFull === 'drop-oldest'",
+    to: 'const dropsOldest = false',
+    scenario: 'outage-drops-oldest',
+    alarm: 'liveness:paused-without-holder',
+  },
+
+  // ---- work
+  {
+    name: 'Retry-After is ignored',
+    file: POLICY,
+    from: 'Math.max(this.#backoffMs(attempt), retryAfterMs)',
+    to: 'this.#backoffMs(attempt)',
+    scenario: 'size-limit-behind-rate-limit',
+    alarm: 'work:retry-after-ignored',
+  },
+  {
+    name: 'a full log drops everything',
+    file: RETENTION,
+    from: "shortage === 'disk-full' ? 1 : this.#host.usage.missingBytes(shortage)",
+    to: 'Infinity',
+    scenario: 'outage-drops-oldest',
+    alarm: 'work:drops-too-much',
+  },
+  {
+    name: 'retention keeps its timer after close()',
+    file: RETENTION,
+    from: 'this.#stopped = true\n    this.#cancelTimer?.()',
+    to: 'this.#stopped = true',
+    scenario: 'outage-drops-oldest',
+    alarm: 'work:timers-after-close',
+  },
+
+  // ---- health
+  {
+    name: 'health() never sees a stall',
+    file: 'src/telemetry/health.ts',
+    from: '  if (stalledMs !== undefined)\n',
+    to: '  if (false)\n',
+    scenario: 'sink-hangs',
+    alarm: 'health:passes-while-stuck',
+  },
+  {
+    name: 'a retry is never cleared',
+    file: 'src/consumers/delivery-status.ts',
+    from: 'this.#retrying.delete(index)',
+    to: 'this.#retrying.has(index)',
+    scenario: 'size-limit-behind-rate-limit',
+    alarm: 'health:retry-is-stale',
+  },
+  {
+    name: 'health() forgets the rejections',
+    file: POLICY,
+    from: 'if (isAtLimit) state.delivery.rejectsAll(',
+    to: 'if (false) state.delivery.rejectsAll(',
+    scenario: 'sink-refuses-everything',
+    alarm: 'health:passes-while-rejected',
+  },
+
+  // ---- errors
+  {
+    name: 'a failed call stops the run',
+    file: POLICY,
+    from: "if (decision === 'stop') throw failed.error",
+    to: 'throw failed.error',
+    scenario: 'one-key-is-down',
+    alarm: 'error:run',
+  },
+]
