@@ -1,4 +1,7 @@
-import type { RunOptions } from '../core/types.js'
+import { isUtf8 } from 'node:buffer'
+import { type Decoder, jsonOutputOf } from '../codec/encodings/encoding.js'
+import { isPlainJson } from '../codec/encodings/plain-json.js'
+import type { Encoding, RunOptions } from '../core/types.js'
 
 /** A property of the options of run(). The symbol is registered, because the log may come from another copy of the package. */
 export const RUN_HOOKS: unique symbol = Symbol.for('walrus-wal.runHooks')
@@ -7,8 +10,37 @@ export const RUN_HOOKS: unique symbol = Symbol.for('walrus-wal.runHooks')
 export interface RunHooks {
   /** For how many milliseconds the error of a call forbids every other call of the run, if it does. */
   readonly pauseAfter?: ((error: unknown) => number | undefined) | undefined
+  /**
+   * Set if the handler only passes JSON on. Where the run need not parse an entry of a `json()` log, the handler gets the
+   * result of this function as its `data`. The text is valid JSON without a line break.
+   */
+  readonly wrapJson?: ((text: string) => unknown) | undefined
 }
 
 export function hooksOf<T>(options: RunOptions<T>): RunHooks {
   return (options as { [RUN_HOOKS]?: RunHooks })[RUN_HOOKS] ?? {}
+}
+
+/**
+ * Returns a decoder that implements `wrapJson` if that applies, and otherwise `decoder`. It fails for the same entries.
+ * Every attempt takes the same path, so a retry sends the same bytes.
+ */
+export function handlerDecoder<T>(
+  decoder: Decoder<T> | undefined,
+  encoding: Encoding<never, T>,
+  options: RunOptions<T>,
+): Decoder<T> | undefined {
+  const { wrapJson } = hooksOf(options)
+  const json = jsonOutputOf(encoding)
+  if (wrapJson === undefined || json === undefined || json.hasUpcast || json.validatesOnRead) return decoder
+
+  const fromText: NonNullable<Decoder<T>['fromText']> = (text, index, entry) => {
+    if (isPlainJson(text)) return wrapJson(text) as T
+    decoder!.fromText!(text, index, entry) // Throws unless the text is valid.
+    // In valid JSON, a line break can only be whitespace between tokens.
+    return wrapJson(text.replace(/[\r\n]/g, '')) as T
+  }
+  const fromBytes: Decoder<T> = (bytes, index, entry) =>
+    isUtf8(bytes) ? fromText(bytes.toString(), index, entry) : decoder!(bytes, index, entry)
+  return Object.assign(fromBytes, { fromText })
 }
