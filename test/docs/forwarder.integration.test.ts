@@ -1,32 +1,18 @@
-// Runs the senders of the store-and-forward guide, the webhooks guide and the sinks reference, as they are printed.
+// Runs the senders of the store-and-forward guide and the sinks reference, as they are printed.
 import { spawn } from 'node:child_process'
-import { createHmac } from 'node:crypto'
 import { once } from 'node:events'
 import { readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { transformSync } from 'rolldown/utils'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { openWal, text } from 'walrus-wal'
 import { range } from '../contract/fixture.js'
 import { requireTools } from '../helpers/machine.js'
-import { fromRoot } from '../helpers/project.js'
 import { startSink } from '../http/sink.js'
 import { freePort } from '../jetstream/server.js'
-import { numbersOf, programDirectory, startProgram } from '../pino/app.js'
+import { numbersOf, startProgram } from '../pino/app.js'
+import { sample, writeProgram } from './programs.js'
 
 const until = (condition: () => unknown) => vi.waitUntil(condition, { timeout: 60_000 })
-
-/** Returns the sample of a page that contains `marker`. */
-function sample(page: string, marker: string): string {
-  const blocks = readFileSync(fromRoot('docs', page), 'utf8').matchAll(/```ts[^\n]*\n(.*?)```/gs)
-  return Array.from(blocks, ([, code]) => code!).find(code => code.includes(marker))!
-}
-
-function writeProgram(source: string): string {
-  const cwd = programDirectory()
-  writeFileSync(join(cwd, 'main.mjs'), transformSync('main.ts', source).code)
-  return cwd
-}
 
 /**
  * nginx with a rate limit and a body limit. While the file `signed-out` exists, it redirects to a page that answers 200.
@@ -130,51 +116,6 @@ it('ends a process with ref: false while a request waits for its answer', async 
   await until(() => sink.requests.length > 0)
   program.child.stdin.end()
   expect(await program.ended).toBe(0)
-})
-
-it('sends signed webhooks in order past a dead endpoint, gives up by age, and redelivers with the same ids', async () => {
-  const sender = sample('guides/webhooks.md', 'forwardToHttp(sender')
-  expect(sender.trimEnd().split('\n').length).toBeLessThanOrEqual(25)
-
-  const dead = new Set(['/expired', '/down'])
-  const sink = await startSink(({ url }) => (dead.has(url) ? 503 : 204))
-  const cwd = writeProgram(`${sender}
-    ${sample('guides/webhooks.md', 'function redeliver').replace(/^await redeliver.*/m, '')}
-    function endpointOf(customer) { return { url: '${sink.url}' + customer, secret: customer } }
-    const timestamp = Date.now() - 25 * 3_600_000
-    if (outbox.lastIndex === 0) {
-      await outbox.appendEntries(Array.from({ length: 15 }, (_, n) => ({ data: { n }, key: 'expired', timestamp })))
-      await outbox.appendEntries(Array.from({ length: 1200 }, (_, n) => ({ data: { n }, key: n % 12 ? 'down' : 'up' })))
-      await deadLetter.waitForCommit(15)
-      console.log('expired')
-    } else {
-      await sender.waitForCaughtUp()
-      await redeliver('expired')
-      await sender.waitForCaughtUp()
-      await Promise.all([outbox.close(), deadLetter.close()])
-    }`)
-  const requestsTo = (url: string) => sink.requests.filter(request => request.url === url)
-  const numbersAt = (url: string) => numbersOf(requestsTo(url).map(({ body }) => body))
-  const idsAt = (url: string) => new Set(requestsTo(url).map(({ headers }) => headers['webhook-id']))
-
-  const first = startProgram(cwd, 'main.mjs')
-  await until(() => first.stdout.includes('expired') && numbersAt('/up').length === 100)
-  await first.kill()
-  expect(numbersAt('/down')).toEqual([1])
-  const expiredRequests = requestsTo('/expired').length
-
-  dead.clear()
-  const second = startProgram(cwd, 'main.mjs')
-  expect([await second.ended, second.stderr]).toEqual([0, ''])
-  expect(numbersAt('/down')).toEqual(range(0, 1199).filter(n => n % 12 !== 0))
-  expect(requestsTo('/expired').length).toBeGreaterThanOrEqual(expiredRequests + 15)
-  expect([idsAt('/up').size, idsAt('/down').size, idsAt('/expired').size]).toEqual([100, 1100, 15])
-  for (const { url, headers, body } of sink.requests) {
-    const signed = `${headers['webhook-id']}.${headers['webhook-timestamp']}.${body}`
-    expect(headers['webhook-signature']).toBe(
-      `v1,${createHmac('sha256', url.slice(1)).update(signed).digest('base64')}`,
-    )
-  }
 })
 
 it('stores each document once in a _bulk endpoint, and dead-letters only the bad one', async () => {

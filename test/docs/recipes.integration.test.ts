@@ -16,7 +16,8 @@ const sections = ['recipes.md', 'exactly-once-ingestion.md'].flatMap(name =>
 // The Outbox recipe refers to the first sample of the webhooks guide.
 const [webhookSender] = /```ts\n.*?(?=```)/s.exec(readFileSync(fromRoot('docs/guides/webhooks.md'), 'utf8'))!
 const outboxAt = sections.findIndex(section => section.startsWith('Outbox'))
-sections[outboxAt] = `Outbox\n${webhookSender}// Usage`
+sections[outboxAt] =
+  `Outbox\n${webhookSender!.replace('const allowIP', "process.env.ALLOW_IPS = '127.0.0.1'\n$&")}// Usage`
 
 const drivers = {
   'In-memory view': `

@@ -1,0 +1,18 @@
+import { readFileSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { transformSync } from 'rolldown/utils'
+import { fromRoot } from '../helpers/project.js'
+import { programDirectory } from '../pino/app.js'
+
+/** Returns the sample of a page that contains `marker`. */
+export function sample(page: string, marker: string): string {
+  const blocks = readFileSync(fromRoot('docs', page), 'utf8').matchAll(/```ts[^\n]*\n(.*?)```/gs)
+  return Array.from(blocks, ([, code]) => code!).find(code => code.includes(marker))!
+}
+
+/** Returns a new directory that has the program as main.mjs. */
+export function writeProgram(source: string): string {
+  const cwd = programDirectory()
+  writeFileSync(join(cwd, 'main.mjs'), transformSync('main.ts', source).code)
+  return cwd
+}
