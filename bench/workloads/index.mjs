@@ -1,5 +1,6 @@
 import { cluster } from './cluster.mjs'
 import { commands } from './commands.mjs'
+import { consumers } from './consumers.mjs'
 import { jetstream } from './jetstream.mjs'
 import { keys } from './keys.mjs'
 import { large } from './large.mjs'
@@ -39,6 +40,7 @@ export const workloads = Object.entries({
   operations,
   keys,
   commands,
+  consumers,
   service,
   cluster,
   stalls,

@@ -137,15 +137,15 @@ export const CONSUMERS: readonly Mutant[] = [
   {
     name: 'a key is not kept in order',
     file: 'src/consumers/keyed-executor.ts',
-    from: 'if (lane === undefined) {',
-    to: 'if (true) {',
+    from: 'if (lane !== undefined) {',
+    to: 'if (lane !== undefined && !task.key) {',
     suites: ['test/consumers/outbox.test.ts'],
   },
   {
     name: 'the checkpoint passes an unfinished entry',
     file: 'src/consumers/concurrent.ts',
-    from: 'Math.min(a, b)',
-    to: 'Math.max(a, b)',
+    from: 'minimum(heads) - 1',
+    to: 'Math.max(...heads) - 1',
     suites: ['test/consumers/outbox.test.ts'],
   },
   {

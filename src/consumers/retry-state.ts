@@ -1,0 +1,35 @@
+import type { RetryingKey } from '../core/types.js'
+
+/**
+ * Why entries are retried: the call failed, the sink asked for a pause (`{ retryAfterMs }`), or the consumer is
+ * `'blocked'` from giving them up, by `maxRejectionsInRow` or a full dead-letter log.
+ */
+export type RetryReason = 'failed' | 'throttled' | 'blocked'
+
+/**
+ * The failures of one key, or of a run without `concurrency`. They outlast the entries that failed: during a long
+ * outage, retention and `maxAgeMs` keep replacing those, which says nothing about the sink.
+ */
+export class RetryState {
+  /** The failures that the backoff has doubled for. */
+  failures = 0
+  /** The monotonic time at which the backoff ends. */
+  notBefore = -Infinity
+  /** Of the last failure in this run. */
+  reason: RetryReason | undefined
+  error: unknown
+  /** Set for as long as `DeliveryStatus` lists it. */
+  report: RetryingKey | undefined
+
+  /** Makes the report name the entry that is next. */
+  moveTo(index: number): void {
+    if (this.report !== undefined) this.report = { ...this.report, index }
+  }
+
+  /** A pause that the sink has asked for also applies to entries that come later. */
+  reset(): void {
+    this.failures = 0
+    this.report = undefined
+    if (this.reason !== 'throttled') this.notBefore = -Infinity
+  }
+}
