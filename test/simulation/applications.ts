@@ -1,8 +1,10 @@
+import { calls } from './calls/application.js'
 import { delivery } from './delivery/application.js'
 import { Random } from './random.js'
 import { type Application, Run, type RunOptions, type Scenario } from './run.js'
 
 const APPLICATIONS: Record<string, Application<object>> = {
+  calls,
   delivery,
 }
 

@@ -1,6 +1,7 @@
 // Everything that an oracle tolerates, with the sentence of the documentation that allows it. exceptions.test.ts checks
 // that the sentences are still there. If no sentence allows a behavior, fix the product or document the behavior.
 
+const CALLS = 'docs/reference/calls.md'
 const CONSUMERS_GUIDE = 'docs/guides/consumers.md'
 const CONSUMERS = 'docs/reference/consumers.md'
 const RETENTION = 'docs/reference/retention.md'
@@ -50,6 +51,14 @@ export const EXCEPTIONS = {
   independentRetries: [CONSUMERS, 'each key advances by itself.'],
   retrySlots: [CONSUMERS, 'get at most half of the slots'],
   retryAfterPausesRun: ['docs/reference/sinks.md', 'With `concurrency`, the pause applies to every'],
+
+  // ---- a call may fail, or start late
+  hiddenQueue: [CALLS, 'Otherwise an overload still ends in unknown outcomes.'],
+  lostOwner: [
+    CALLS,
+    'The owner crashed or froze, a NATS message was lost, or the function took longer than `timeoutMs`.',
+  ],
+  waitCountsFromSending: [CALLS, 'the wait of a call counts from when its process could first send it to this owner.'],
 
   // ---- health() may pass or fail
   aheadOfFollower: ['docs/reference/semantics.md', 'The consumer waits and counts as stalled, so `health()` fails.'],

@@ -152,16 +152,18 @@ export function runTimers(
     random = new Random(seed)
     start()
 
-    let [fired, firedAtOnce] = [0, 0]
+    let [fired, firedAt, firedAtOnce] = [0, 0, 0]
     for (settle(); !isDone(); ) {
       const timer = pop()
       if (timer === undefined) return 'deadlock'
       if (timer.callback === undefined) continue
 
-      firedAtOnce = timer.at > clock.now ? 0 : firedAtOnce + 1
+      // Code that computes moves the clock itself, which makes timers late.
+      clock.now = Math.max(clock.now, timer.at)
+      firedAtOnce = clock.now > firedAt ? 0 : firedAtOnce + 1
+      firedAt = clock.now
       if (firedAtOnce > MAX_TIMERS_AT_ONCE) return 'spins'
       if (++fired > MAX_TIMERS) return 'never-ends'
-      clock.now = timer.at
       try {
         timer.callback()
       } catch (error) {

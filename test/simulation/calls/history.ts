@@ -1,0 +1,55 @@
+// What has happened in a run, for the oracles.
+import type { Plan, Step } from './generate.js'
+
+export interface Call {
+  readonly id: number
+  readonly calledAt: number
+  /** The number of the process that made it. */
+  readonly caller: number
+  startedAt?: number
+  endedAt?: number
+  /** `'ok'` or an error code. Missing if the caller was killed first. */
+  outcome?: string
+  /** Set if the error says that the function was not run. */
+  isNotRun?: boolean
+}
+
+export interface Event {
+  /** The id of a call, or 0 for an event of the consumer. */
+  id: number
+  /** How many events of the key its command has seen. */
+  seen: number
+}
+
+export const FAULTS = ['kill', 'freeze', 'stall', 'hang', 'fillDisk'] as const
+
+export class History {
+  readonly plan: Plan
+  readonly calls: Call[] = []
+  /** For each period of ownership, a function that returns its `stats().refusedCalls`. */
+  readonly refusalCounts: (() => number)[] = []
+  /** The last entry that the consumer of `onOwner` has handled. */
+  handledIndex = 0
+
+  constructor(plan: Plan) {
+    this.plan = plan
+  }
+
+  /** Whether one of these steps was in progress at some moment between two times. */
+  had(names: readonly Step['do'][], from: number, to: number): boolean {
+    return this.plan.steps.some(step => names.includes(step.do) && step.at <= to && step.at + step.forMs >= from)
+  }
+
+  /** Calls per millisecond that the service can run. */
+  get capacity(): number {
+    return (this.plan.work === 'pool' ? 2 : 1) / this.plan.workMs
+  }
+
+  /** Whether the functions queue where the owner cannot see it, and `maxRunningCalls` does not make up for that. */
+  get hasHiddenQueue(): boolean {
+    const { work, maxRunningCalls = Infinity } = this.plan
+    // The functions that a hang has collected also compute after I/O.
+    const isHidden = work === 'pool' || work === 'computing-after-io' || (work !== 'busy-key' && this.had(['hang'], 0, Infinity))
+    return isHidden && maxRunningCalls > 8
+  }
+}

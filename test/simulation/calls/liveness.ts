@@ -1,0 +1,49 @@
+// The promises about overload and handovers: useful work goes on, outcomes are known, and the service recovers.
+import { allows } from '../exceptions.js'
+import type { Run } from '../run.js'
+import { type Call, FAULTS, type History } from './history.js'
+
+const MIN_GOODPUT = 0.8
+const MAX_UNKNOWN_SHARE = 0.02
+
+export function checkLiveness(history: History, run: Run): void {
+  const { calls, plan } = history
+  const { timeoutMs } = plan
+  const hadFault = (from: number, to: number) => history.had(FAULTS, from - 2 * timeoutMs, to)
+  const failed = calls.filter(({ outcome = 'ok' }) => outcome !== 'ok')
+
+  const refusals = failed.filter(({ outcome }) => outcome === 'WAL_OVERLOADED').length
+  const counted = history.refusalCounts.reduce((sum, count) => sum + count(), 0)
+  if (counted < refusals) run.alarm('health:refusals-not-counted', `${counted} of ${refusals}`)
+
+  if (allows('hiddenQueue', history.hasHiddenQueue)) return
+
+  // Without a fault, a call succeeds or is refused. That includes clean handovers.
+  const unexplained = failed.filter(
+    call => call.outcome !== 'WAL_OVERLOADED' && !allows('lostOwner', hadFault(call.calledAt, call.endedAt!)),
+  )
+  const other = unexplained.find(({ outcome }) => outcome !== 'WAL_OUTCOME_UNKNOWN')
+  if (other !== undefined) run.alarm(`liveness:call-failed:${other.outcome}`, `call ${other.id}`)
+  else if (unexplained.length > MAX_UNKNOWN_SHARE * calls.length)
+    run.alarm('liveness:unknown-outcomes', `${unexplained.length} of ${calls.length}, first ${unexplained[0]!.id}`)
+
+  const late = failed.find(call => !isDisturbed(history, call))
+  if (late !== undefined) run.alarm('liveness:no-recovery', `call ${late.id}: ${late.outcome}`)
+
+  for (const step of plan.steps.filter(step => step.do === 'overload')) {
+    // Any design answers some calls within the first timeout.
+    const [from, to] = [step.at + timeoutMs, step.at + step.forMs]
+    if (hadFault(from, to) || history.had(['restart'], from - 2 * timeoutMs, to)) continue
+    const successes = calls.filter(call => call.outcome === 'ok' && call.endedAt! >= from && call.endedAt! < to)
+    const goodput = successes.length / (to - from) / history.capacity
+    if (goodput < MIN_GOODPUT) run.alarm('liveness:goodput', `${Math.round(100 * goodput)}%`)
+  }
+}
+
+/** The service must be back to normal one timeout after the last excess call. Retries prolong the excess. */
+function isDisturbed(history: History, { calledAt, endedAt }: Call): boolean {
+  const { timeoutMs, retries } = history.plan
+  const from = calledAt - (retries ? 3 : 1) * timeoutMs
+  // The calls that a fault has held up arrive together when it ends.
+  return history.had(['overload', 'burst'], from, endedAt!) || history.had(FAULTS, from - timeoutMs, endedAt!)
+}

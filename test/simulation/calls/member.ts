@@ -1,0 +1,146 @@
+// One process of the service, and the oracles that need to see inside its functions.
+import { aggregates, command, json, type Wal } from '../../../src/index.js'
+import type { SharedWal } from '../../../src/shared/index.js'
+import { shareWith } from '../../../src/shared/share.js'
+import { allows } from '../exceptions.js'
+import { type Run, withoutValues } from '../run.js'
+import { clock, MINUTE, never, sleep } from '../time.js'
+import { type Machine, Process } from '../world/processes.js'
+import type { Event, History } from './history.js'
+
+export const DIRECTORY = '/service'
+export const TRIGGER_KEY = 'trigger'
+const BUSY_KEY = 'busy'
+
+type Functions = { book(id: number): Promise<void> }
+
+export class Member {
+  readonly number: number
+  readonly process: Process
+  /** Undefined until the process has joined. */
+  wal: SharedWal<Event, Event, Functions> | undefined
+  isLeaving = false
+  /** When each running function started. */
+  readonly running = new Map<number, number>()
+  readonly #history: History
+  readonly #run: Run
+  #warnedAt = -Infinity
+
+  constructor(number: number, machine: Machine, history: History, run: Run) {
+    this.number = number
+    this.process = new Process(machine)
+    this.#history = history
+    this.#run = run
+  }
+
+  async join(): Promise<void> {
+    const { timeoutMs, maxRunningCalls, consumer } = this.#history.plan
+    const log = (_: unknown, message: string) => this.#log(message)
+    const options = {
+      encoding: json<Event>(),
+      timeoutMs,
+      maxRunningCalls,
+      reserveBytes: 32 << 10,
+      segmentMaxBytes: 64 << 10,
+      logger: { debug() {}, info: log, warn: log, error: log },
+      serve: (owned: Wal<Event>) => this.#serve(owned),
+      onOwner: consumer && ((owned: Wal<Event>, signal: AbortSignal) => this.#consume(owned, signal)),
+    }
+    this.wal = (await shareWith(DIRECTORY, options as never, this.process)) as never
+  }
+
+  #log(message: string): void {
+    if (this.process.isDead) return
+    this.#run.trace(`process ${this.number}:`, message)
+    if (message !== 'overloaded, refusing calls') return
+    if (clock.now - this.#warnedAt < MINUTE) this.#run.alarm('work:log-flood')
+    this.#warnedAt = clock.now
+  }
+
+  #serve(owned: Wal<Event>): Functions {
+    const history = this.#history
+    const work = this.#workOn(owned)
+    const ownerSince = clock.now
+    const lastIds = new Map<number, number>()
+    history.refusalCounts.push(() => owned.stats().refusedCalls!)
+
+    const book = async (id: number) => {
+      if (this.process.isDead) return never()
+      const call = history.calls[id - 1]!
+      const { timeoutMs, maxRunningCalls = Infinity, steps } = history.plan
+      this.#run.trace(`process ${this.number} starts call`, id)
+
+      if (call.startedAt !== undefined) this.#run.alarm('safety:call-runs-twice', `call ${id}`)
+      if (this.running.size >= maxRunningCalls) this.#run.alarm('safety:too-many-running')
+      if (id < (lastIds.get(call.caller) ?? 0)) this.#run.alarm('safety:start-order', `call ${id}`)
+
+      // The second third is for reconnecting, and for computing that delays the caller's process too.
+      const waitedMs = clock.now - Math.max(call.calledAt, ownerSince)
+      const hasBlockedCaller = history.had(['stall'], call.calledAt, clock.now) || history.hasHiddenQueue
+      const hasFrozenGreeting = history.had(['freeze'], ownerSince, ownerSince + timeoutMs)
+      if (waitedMs > (2 * timeoutMs) / 3 && !allows('waitCountsFromSending', hasBlockedCaller || hasFrozenGreeting))
+        this.#run.alarm('safety:late-start', `call ${id} after ${waitedMs} ms`)
+
+      call.startedAt = clock.now
+      lastIds.set(call.caller, id)
+      this.running.set(id, clock.now)
+      try {
+        const hang = steps.find(step => step.do === 'hang' && step.at <= clock.now && clock.now < step.at + step.forMs)
+        if (hang !== undefined) await sleep(hang.at + hang.forMs - clock.now)
+        await work(id)
+      } finally {
+        this.running.delete(id)
+      }
+    }
+    return { book }
+  }
+
+  #workOn(owned: Wal<Event>): (id: number) => Promise<unknown> {
+    const { work, workMs } = this.#history.plan
+    const counts = countsOf(owned)
+    const compute = () => {
+      if (!this.process.isDead) clock.now += workMs
+    }
+    const add = (id: number, key: string, think?: () => unknown) =>
+      command(owned, async ({ load, append }) => {
+        const seen = await load(counts, key)
+        await think?.()
+        append(key, { id, seen })
+      })
+
+    const connections: Promise<void>[] = [Promise.resolve(), Promise.resolve()]
+    let queries = 0
+    const query = (slot = queries++ % 2) => (connections[slot] = connections[slot]!.then(() => sleep(workMs)))
+
+    const decide = (id: number, seen: number) => {
+      compute()
+      return [{ id, seen }]
+    }
+    return {
+      'busy-key': (id: number) => add(id, BUSY_KEY, () => sleep(workMs)),
+      computing: (id: number) => add(id, `key-${id}`, compute),
+      update: (id: number) => counts.update(BUSY_KEY, seen => decide(id, seen)),
+      pool: (id: number) => query().then(() => add(id, `key-${id}`)),
+      'computing-after-io': (id: number) => sleep(2).then(() => add(id, `key-${id}`, compute)),
+    }[work]
+  }
+
+  async #consume(owned: Wal<Event>, signal: AbortSignal): Promise<void> {
+    const history = this.#history
+    const counts = countsOf(owned)
+    try {
+      await owned.consumer('follow-up', { keyPrefix: TRIGGER_KEY }).run(
+        async entries => {
+          await Promise.all(entries.map(() => counts.update(BUSY_KEY, seen => [{ id: 0, seen }])))
+          history.handledIndex = Math.max(history.handledIndex, ...entries.map(({ index }) => index))
+        },
+        { signal },
+      )
+    } catch (error) {
+      if (signal.aborted || this.process.isDead) return
+      this.#run.alarm(`liveness:consumer-stopped:${withoutValues(Object(error).message)}`)
+    }
+  }
+}
+
+const countsOf = (owned: Wal<Event>) => aggregates(owned, { initial: () => 0, evolve: count => count + 1 })
