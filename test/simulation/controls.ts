@@ -154,6 +154,40 @@ export const CONTROLS: readonly Control[] = [
     alarm: 'health:passes-while-rejected',
   },
 
+  // ---- calls
+  {
+    name: 'commands wait for a busy key without limit',
+    file: 'src/aggregates/retry.ts',
+    from: 'log.served?.waitLimit',
+    to: 'undefined',
+    scenario: 'busy-key-overload',
+    alarm: 'liveness:unknown-outcomes',
+  },
+  {
+    name: 'an overload stops the consumers of onOwner',
+    file: POLICY,
+    from: 'this.#isOwnerBusy(failed.error)',
+    to: 'false',
+    scenario: 'busy-key-overload',
+    alarm: 'liveness:consumer-stopped',
+  },
+  {
+    name: 'a frozen owner takes old calls for new ones',
+    file: 'src/calls/call-runner.ts',
+    from: 'Math.min(waitingSince, now)',
+    to: 'now',
+    scenario: 'overload-across-handovers',
+    alarm: 'safety:late-start',
+  },
+  {
+    name: 'a call is sent again after a crash',
+    file: 'src/shared/requests.ts',
+    from: 'request.isAppend || request.isFunction',
+    to: 'request.isAppend',
+    scenario: 'overload-across-handovers',
+    alarm: 'safety:call-runs-twice',
+  },
+
   // ---- errors
   {
     name: 'a failed call stops the run',

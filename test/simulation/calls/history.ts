@@ -49,7 +49,8 @@ export class History {
   get hasHiddenQueue(): boolean {
     const { work, maxRunningCalls = Infinity } = this.plan
     // The functions that a hang has collected also compute after I/O.
-    const isHidden = work === 'pool' || work === 'computing-after-io' || (work !== 'busy-key' && this.had(['hang'], 0, Infinity))
+    const isHidden =
+      work === 'pool' || work === 'computing-after-io' || (work !== 'busy-key' && this.had(['hang'], 0, Infinity))
     return isHidden && maxRunningCalls > 8
   }
 }
