@@ -4,7 +4,7 @@ declare module 'node:sqlite' {
   type Row = Record<string, Value>
 
   export class DatabaseSync {
-    constructor(path: string)
+    constructor(path: string, options?: { timeout?: number })
     readonly isTransaction: boolean
     exec(sql: string): void
     prepare(sql: string): {

@@ -18,6 +18,7 @@ import { IS_SOAK } from '../helpers/tier.js'
 import { compileExamples } from './compile.js'
 
 const NAME = '06-event-sourced-service'
+const IMPORT = /^import .*/gm
 const WORKERS = 2
 const RELOADS = IS_SOAK ? 50 : 4
 const guide = readFileSync(fromRoot('docs/guides/event-sourced-service.md'), 'utf8')
@@ -38,16 +39,17 @@ beforeAll(async () => {
 
 /** Replaces the example's server with the guide's lines for Fastify, and lists the seats from the read model. */
 function onFastify(program: string): string {
+  const view = blockWith('function queryHolders').replace(/(?<=key)!/g, '')
   const routes = `
     const wal = log
-    ${blockWith('function queryHolders').replace(/<string, string>|: Promise<.*>|(?<=key)!/g, '')}
-    app.get('/seats', async () => Object.keys(await queryHolders()))
+    ${view.replace(IMPORT, '')}
+    app.get('/seats', async () => (await queryHolders()).map(({ seat }) => seat))
     app.addContentTypeParser('*', (_request, _body, done) => done(null))
     app.get('/feed', (request, reply) => sendFeed(log, request.raw, reply.hijack().raw))
     app.all('/*', async request => JSON.stringify((await route(service, request.raw)) ?? null))`
   const lines = /^const app = Fastify.*?(?=```)/ms.exec(guide)![0].replace('await app.ready', `${routes}\n$&`)
   const server = /^( +)const server = createServer\(.*?^\1}\);$/ms.exec(program)![0]
-  return `import Fastify from 'fastify'\n${program.replace(server, lines).replace('function listen', 'async $&')}`
+  return `import Fastify from 'fastify'\n${view.match(IMPORT)!.join('\n')}\n${program.replace(server, lines).replace('function listen', 'async $&')}`
 }
 
 async function freePort(): Promise<number> {

@@ -1,0 +1,34 @@
+import { DatabaseSync } from 'node:sqlite'
+import { expect, it, onTestFinished } from 'vitest'
+import { type ReadableWal, readModel } from '../../src/index.js'
+import { walError } from '../helpers/waiting.js'
+import { openFollower, openWriter, uniqueName } from './helpers.js'
+import { oneServer } from './one-server.js'
+
+const nats = oneServer()
+
+function counter() {
+  const database = new DatabaseSync(':memory:')
+  onTestFinished(() => database.close())
+  database.exec('CREATE TABLE seen (entry INTEGER PRIMARY KEY)')
+  const insert = database.prepare('INSERT INTO seen VALUES (?)')
+  return async <T>(wal: ReadableWal<T>) => {
+    await readModel(wal, { database, apply: ({ index }) => insert.run(index) })()
+    return database.prepare('SELECT count(*) AS n FROM seen').get()!['n']
+  }
+}
+
+it('continues a read model in the next writer, and refuses a follower and a replaced writer', async () => {
+  const name = uniqueName()
+  const count = counter()
+  const first = await openWriter(nats.nc, name)
+  await first.appendBatch(['a', 'b'])
+  expect(await count(first)).toBe(2)
+  await walError(count(await openFollower(nats.nc, name)), 'WAL_UNSUPPORTED')
+
+  const second = await openWriter(nats.nc, name)
+  await second.append('c')
+  await expect(count(first)).rejects.toMatchObject({ code: 'WAL_FAILED' })
+  expect(await count(second)).toBe(3)
+  expect(await counter()(second)).toBe(3)
+})

@@ -1,0 +1,214 @@
+import { rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { afterEach, beforeEach, expect, it } from 'vitest'
+import { followWal, json, type ReadableWal, type ReadModelOptions, readModel, type Wal } from '../../src/index.js'
+import { shareWal } from '../../src/shared/index.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
+import { turns, walError } from '../helpers/waiting.js'
+
+/** What both drivers have in common. */
+export interface Database {
+  exec(sql: string): unknown
+  prepare(sql: string): { get(...values: string[]): unknown; run(...values: (string | number)[]): unknown }
+  close(): unknown
+}
+
+type Options = Partial<ReadModelOptions<number>> & { afterApply?: (index: number) => unknown }
+
+/** Sums the entries of each key that starts with 'k'. */
+export function sumsIn(database: Database, wal: ReadableWal<number>, { afterApply, ...options }: Options = {}) {
+  database.exec('CREATE TABLE IF NOT EXISTS sums (key TEXT PRIMARY KEY, n INTEGER)')
+  const add = database.prepare('INSERT INTO sums VALUES (?, ?) ON CONFLICT DO UPDATE SET n = n + excluded.n')
+  const select = database.prepare('SELECT n FROM sums WHERE key = ?')
+  const catchUp = readModel(wal, {
+    database,
+    keyPrefix: 'k',
+    apply({ index, key, data }) {
+      add.run(key!, data)
+      return afterApply?.(index)
+    },
+    ...options,
+  })
+  const stored = (key = 'k') => (select.get(key) as { n: number } | undefined)?.n ?? 0
+  return { catchUp, stored, current: (key = 'k') => catchUp().then(() => stored(key)) }
+}
+
+export function readModelSuite(connect: (path: string) => Database): void {
+  let root: string
+  let databases: Database[]
+  beforeEach(() => {
+    root = tempDirectory('read-model')
+    databases = []
+  })
+  afterEach(() => {
+    for (const database of databases) database.close()
+    rmSync(root, { recursive: true, force: true })
+  })
+  const track = closeAfterEach(() => undefined)
+
+  const encoding = json<number>()
+  const open = async (options: LogOptions = {}, fs = new SimulatedFileSystem()) =>
+    track(await openLog(fs, { ...options, encoding }))
+  const fill = (wal: Pick<Wal<number>, 'appendBatch'>, count: number, key = 'k') =>
+    wal.appendBatch(new Array<number>(count).fill(1), { key })
+
+  function sums(wal: ReadableWal<number>, { file = 'view.db', ...options }: Options & { file?: string } = {}) {
+    const database = connect(join(root, file))
+    databases.push(database)
+    database.exec('PRAGMA synchronous = OFF')
+    return sumsIn(database, wal, options)
+  }
+
+  it('applies the entries with the prefix once, whichever connection catches up', async () => {
+    const wal = await open()
+    const views = [sums(wal), sums(wal), sums(wal)]
+    expect(await views[0]!.current()).toBe(0)
+
+    for (let round = 1; round <= 5; round++) {
+      await Promise.all([fill(wal, 3000), fill(wal, 5, 'other'), fill(wal, 3000)])
+      expect(await Promise.all(views.map(view => view.current()))).toEqual(views.map(() => 6000 * round))
+    }
+    expect(sums(wal).stored('other')).toBe(0)
+  })
+
+  it('covers a write that is acknowledged while an earlier call runs', async () => {
+    const wal = await open()
+    const view = sums(wal)
+    await Promise.all(
+      Array.from({ length: 30 }, async (_, i) => {
+        await turns(i)
+        const { version } = await fill(wal, 500)
+        expect(await view.current()).toBeGreaterThanOrEqual(version)
+      }),
+    )
+  })
+
+  it('never commits a part of a batch, however large', async () => {
+    const wal = await open()
+    const data = Array.from({ length: 3000 }, () => 1)
+    for (let i = 0; i < 3; i++) await wal.appendBatch(data, { key: 'k', headers: { padding: 'x'.repeat(1000) } })
+
+    let failsAt = 5999
+    const view = sums(wal, { afterApply: index => expect(index).not.toBe(failsAt) })
+    await expect(view.catchUp()).rejects.toThrow()
+    expect(view.stored()).toBe(3000)
+    failsAt = 0
+    expect(await view.current()).toBe(9000)
+  })
+
+  it('rolls back an apply that returns a promise', async () => {
+    const wal = await open()
+    await fill(wal, 2)
+    const view = sums(wal, { afterApply: () => Promise.reject(new Error('late')) })
+    await expect(view.catchUp()).rejects.toThrow(/must be synchronous/)
+    expect(view.stored()).toBe(0)
+  })
+
+  it('refuses a truncated or foreign history, and builds a new file', async () => {
+    const wal = await open()
+    const view = sums(wal)
+    await fill(wal, 10)
+    await view.catchUp()
+
+    await wal.truncateAfter(5)
+    expect(await walError(view.catchUp(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'after' })
+    expect(await sums(wal, { file: 'cut.db' }).current()).toBe(5)
+    await fill(wal, 20)
+    expect(await walError(view.catchUp(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'after' })
+    expect(await sums(wal, { file: 'new.db' }).current()).toBe(25)
+
+    const other = await open()
+    await fill(other, 30)
+    expect(await walError(sums(other).catchUp(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'after' })
+  })
+
+  it('is right or refuses if a truncation overlaps with a call', async () => {
+    for (let delay = 0; delay < 6; delay++) {
+      const wal = await open()
+      const view = sums(wal, { file: `${delay}.db` })
+      for (let i = 0; i < 4; i++) await fill(wal, 3000)
+      const catchingUp = view.catchUp().catch(error => expect(error).toMatchObject({ lost: 'after' }))
+      await turns(delay)
+      await wal.truncateAfter(7000)
+      await wal.appendBatch(new Array(5000).fill(2), { key: 'k' })
+      await catchingUp
+      expect([17_000, 'after']).toContain(await view.current().catch(error => error.lost))
+    }
+  })
+
+  it('starts at the startIndex of a log', async () => {
+    const wal = await open({ startIndex: 1000 })
+    await fill(wal, 3)
+    expect(await sums(wal).current()).toBe(3)
+  })
+
+  it("needs from: 'start' for a log without its first entries, and never skips later", async () => {
+    const wal = await open()
+    await fill(wal, 10)
+    await wal.truncateBefore(3)
+    expect(await walError(sums(wal).catchUp(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
+
+    const view = sums(wal, { from: 'start' })
+    expect(await view.current()).toBe(8)
+    await wal.truncateBefore(11)
+    await fill(wal, 2)
+    expect(await view.current()).toBe(10)
+    await fill(wal, 2)
+    await wal.truncateBefore(15)
+    expect(await walError(view.catchUp(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
+  })
+
+  it('passes a deletion to apply, and skips the erased entries', async () => {
+    const wal = await open()
+    await fill(wal, 10)
+    await wal.deleteKey('k', 1000)
+    await wal.compact()
+    expect(await sums(wal).current()).toBe(1000)
+  })
+
+  it('refuses a database that was built for another prefix', async () => {
+    const wal = await open()
+    await fill(wal, 1)
+    await sums(wal).catchUp()
+    await walError(sums(wal, { keyPrefix: undefined }).catchUp(), 'WAL_MISMATCH')
+  })
+
+  it("stays valid after a power loss with sync: 'never'", async () => {
+    const fs = new SimulatedFileSystem()
+    const wal = await open({ sync: 'never' }, fs)
+    await fill(wal, 10)
+    await sums(wal).catchUp()
+    expect(await sums(await open({}, fs.crashImage({ seed: 0 }))).current()).toBe(10)
+  })
+
+  it('catches up while a full disk pauses the log', async () => {
+    const fs = new SimulatedFileSystem()
+    const wal = await open({ sync: 'never' }, fs)
+    await fill(wal, 10)
+    fs.capacityBytes = fs.usedBytes
+    fill(wal, 50_000).catch(() => undefined)
+    await new Promise(resolve => wal.once('pause', resolve))
+    expect(await sums(wal).current()).toBe(10)
+  })
+
+  it('reads its own writes on a shared log and on a follower', async () => {
+    const directory = join(root, 'log')
+    const owner = track(await shareWal(directory, { encoding }))
+    await fill(owner, 1)
+    const worker = track(await shareWal(directory, { encoding }))
+    const views = [sums(owner), sums(worker), sums(track(await followWal(directory, { encoding })))]
+    for (let i = 0; i < 12; i++) {
+      const { version } = await fill(i % 2 ? owner : worker, 1)
+      expect(await views[i % 3]!.current()).toBe(version)
+    }
+  })
+
+  it('checks its arguments', async () => {
+    const wal = await open()
+    expect(() => sums({} as never)).toThrow(/expects a log/)
+    for (const options of [{ database: {} }, { apply: undefined }, { keyPrefix: '' }, { from: 5 }])
+      expect(() => sums(wal, options as never)).toThrow(`'${Object.keys(options)}'`)
+  })
+}

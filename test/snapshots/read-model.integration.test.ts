@@ -1,0 +1,64 @@
+import { fork } from 'node:child_process'
+import { once } from 'node:events'
+import { rmSync } from 'node:fs'
+import { createRequire } from 'node:module'
+import { join } from 'node:path'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { json, openWal } from '../../src/index.js'
+import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
+import { type Database, readModelSuite, sumsIn } from './read-model-suite.js'
+
+const DRIVERS = {
+  'node:sqlite': 'node:sqlite',
+  'better-sqlite3': fromRoot('build/tools/better-sqlite3/node_modules/better-sqlite3'),
+}
+
+function connect(driver: string, path: string): Database {
+  const sqlite = createRequire(import.meta.url)(driver)
+  return new (sqlite.DatabaseSync ?? sqlite)(path)
+}
+
+function startWorker(...args: string[]) {
+  const child = fork(fromRoot('test/snapshots/read-model-worker.mjs'), args, { execArgv: [] })
+  const exited = once(child, 'exit')
+  onTestFinished(() => void child.kill('SIGKILL'))
+  return {
+    progress: () => Promise.race([once(child, 'message'), exited.then(() => expect.fail('a worker has failed'))]),
+    async kill() {
+      child.kill('SIGKILL')
+      expect(await exited).toEqual([null, 'SIGKILL'])
+    },
+  }
+}
+
+describe('better-sqlite3', () => readModelSuite(path => connect(DRIVERS['better-sqlite3'], path)))
+
+it.each(Object.entries(DRIVERS))(
+  'lets three workers read their writes through six kills, with %s',
+  async (_, driver) => {
+    assertBuildIsFresh()
+    const directory = tempDirectory('read-model')
+    const database = connect(driver, join(directory, 'view.db'))
+    onTestFinished(() => {
+      database.close()
+      rmSync(directory, { recursive: true, force: true, maxRetries: 5 })
+    })
+    database.exec('PRAGMA journal_mode = WAL; CREATE TABLE sums (key TEXT PRIMARY KEY, n INTEGER)')
+
+    const keys = ['k0', 'k1', 'k2']
+    const workers = keys.map(key => startWorker(directory, driver, key))
+    for (let kill = 0; kill < 6; kill++) {
+      const victim = kill % 3
+      await workers[victim]!.progress()
+      await workers[victim]!.kill()
+      workers[victim] = startWorker(directory, driver, keys[victim]!)
+    }
+    await Promise.all(workers.map(worker => worker.progress()))
+    await Promise.all(workers.map(worker => worker.kill()))
+
+    await using wal = await openWal(join(directory, 'log'), { encoding: json<number>() })
+    const view = sumsIn(database, wal)
+    for (const key of keys) expect(await view.current(key)).toBe(await wal.version(key))
+  },
+)
