@@ -51,6 +51,18 @@ export const CONTROLS: readonly Control[] = [
     args: crash('--workload', 'erase', '--policy', 'always'),
   },
   {
+    name: 'a stored state is not compared with the history of the log',
+    edits: [{ file: 'src/file-log/state-files.js', from: 'lossAt(position, store.epochs) === undefined', to: 'true' }],
+    args: crash('--workload', 'states', '--policy', 'never'),
+  },
+  {
+    name: 'the removal of stored states is not synced',
+    edits: [
+      { file: 'src/file-log/state-files.js', from: 'await this.#host.fs.syncDirectory(this.#directory);', to: '' },
+    ],
+    args: crash('--workload', 'states', '--policy', 'always'),
+  },
+  {
     name: 'the active segment is opened without O_DSYNC',
     edits: [{ file: 'src/segments/writing/segment-writer.js', from: "'write', { dsync })", to: "'write')" }],
     args: crash('--policy', 'always'),

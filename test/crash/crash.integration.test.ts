@@ -23,6 +23,16 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
     expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(1000)
   })
 
+  it('loads the states of a replay, and erases stored ones, after a power loss or kill', async () => {
+    const args = ['--only', 'crash', '--workload', 'states', '--policy', 'never', '--states', '500', '--threads', '1']
+    expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(500)
+  })
+
+  it('does the same after a full disk or an I/O error', async () => {
+    const args = ['--only', 'fault', '--workload', 'states', '--policy', 'always', '--stride', '6', '--threads', '1']
+    expect(await runSimulation('fault points tried', 'main.js', ...args)).toBeGreaterThan(100)
+  })
+
   it('keeps acknowledged entries after an I/O error, close() or abort at any operation', async () => {
     expect(await runSimulation('fault points tried', 'main.js', '--only', 'fault', '--stride', '24')).toBeGreaterThan(
       500,

@@ -125,7 +125,8 @@ function* round(seed: number): Generator<Job, void> {
     if (kinds.includes('corruption'))
       yield { kind: 'corruption', workload: '', policy, seed, stride: Number(values.stride ?? (isSampled ? 24 : 4)) }
     const fault = { stride: Number(values.stride ?? (isSampled ? 8 : 1)), images: isSampled ? 1 : 6 }
-    if (kinds.includes('fault')) yield { kind: 'fault', workload: 'mixed', policy, seed, effort: fault }
+    if (kinds.includes('fault'))
+      yield { kind: 'fault', workload: values.workload ?? 'mixed', policy, seed, effort: fault }
     const effort = isSampled ? { crashes: 1, nestedEvery: 32 } : { crashes: 6, nestedEvery: 8 }
     for (const { name } of WORKLOADS) {
       const isWanted = values.workload === undefined || values.workload === name

@@ -2,10 +2,12 @@ import { calls } from './calls/application.js'
 import { delivery } from './delivery/application.js'
 import { Random } from './random.js'
 import { type Application, Run, type RunOptions, type Scenario } from './run.js'
+import { snapshots } from './snapshots/application.js'
 
 const APPLICATIONS: Record<string, Application<object>> = {
   calls,
   delivery,
+  snapshots,
 }
 
 export function applicationOf(name: string): Application<object> {
