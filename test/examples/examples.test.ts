@@ -36,6 +36,7 @@ it.each(runnable)('%s passes its own assertions', async name => {
 it.each([
   ['11-kafka-ingestion.ts', 'exactly-once-ingestion.md'],
   ['key-value-store.ts', 'durable-in-memory-state.md'],
+  ['yjs-store.ts', 'disk-space.md'],
 ])('prints the tested %s unchanged in %s', (file, page) => {
   const example = readFileSync(fromRoot('examples', file), 'utf8')
   expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))

@@ -1,0 +1,122 @@
+// Keeps a file log of documents near the size of its live data. Copy this file into your project.
+// Moved entries get new indexes and versions, and consumers receive them again. Never use it for events that are counted
+// or have side effects. See docs/guides/disk-space.md.
+import type { Entry, EntryInput, Wal, WalError } from 'walrus-wal'
+
+/** Returns at least one entry that can replace all of a key's entries. */
+export type Merge<Out, In> = (entries: Entry<Out>[]) => Replacement<In>[] | Promise<Replacement<In>[]>
+type Replacement<In> = Pick<EntryInput<In>, 'data' | 'headers' | 'timestamp'>
+
+const MAX_ATTEMPTS = 20
+/** Folds that run at the same time share their commits. */
+const CONCURRENCY = 64
+/** About what an entry and its commit take on disk, besides the key and the data. */
+const OVERHEAD_BYTES = 96
+/** Less dead space than this is not worth a run. */
+const MIN_DEAD_BYTES = 65_536
+
+/**
+ * Atomically replaces the entries of a key with `merge(entries)`. Entries that arrive meanwhile are appended again
+ * behind those, so `merge` runs once. Resolves with false, and changes nothing, if the key was deleted or replaced
+ * meanwhile, or stayed too busy.
+ */
+export async function fold<In, Out extends In>(
+  wal: Wal<Out, In>,
+  key: string,
+  merge: Merge<Out, In>,
+): Promise<boolean> {
+  try {
+    const entries = await wal.replay({ key, copy: true }).toArray()
+    if (entries.length === 0) return true
+    const firstIndex = entries[0]!.index
+    let version = entries.at(-1)!.version!
+
+    const batch = [...(await merge(entries))]
+    if (batch.length === 0) throw new TypeError('merge() must return an entry. To delete a key, call deleteKey()')
+
+    for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
+      for await (const entry of wal.replay({ key, fromVersion: version + 1, copy: true })) {
+        if (entry.firstVersion !== undefined) return false
+        batch.push(entry)
+        version = entry.version!
+      }
+      // A key that was deleted and truncated starts at version 1 again, so its version alone proves nothing.
+      if (firstIndex < wal.firstIndex) return false
+
+      const [first, ...rest] = batch.map(({ data, headers, timestamp }) => ({ key, data, headers, timestamp }))
+      try {
+        await wal.appendEntries([{ ...first!, deletes: 'earlier', expectedVersion: version }, ...rest])
+        return true
+      } catch (error) {
+        if ((error as WalError).code !== 'WAL_WRONG_EXPECTED_VERSION') throw error
+      }
+    }
+    return false
+  } catch (error) {
+    if ((error as WalError).code === 'WAL_TRUNCATED') return false
+    throw error
+  }
+}
+
+/**
+ * Once more than half of the log is dead, folds every key and deletes the old segments. By default, the entries are
+ * copied as they are. Every entry of the log needs a key, and each key must fit in one batch. A crash at any point loses
+ * nothing. Each call reads all live data, so call it rarely, and one at a time.
+ */
+export async function reclaim<In, Out extends In>(
+  wal: Wal<Out, In>,
+  merge: Merge<Out, In> = entries => entries,
+): Promise<void> {
+  // This also completes an earlier run that a crash or a consumer has interrupted.
+  await wal.truncateBefore(await wal.firstLiveIndex())
+  const { firstIndex, committedIndex } = wal
+  if (firstIndex > committedIndex) return
+
+  const [oldest] = await wal.replay({ from: firstIndex, to: firstIndex }).toArray()
+  if (oldest && oldest.key === undefined) throw new Error(`reclaim() cannot move entry ${firstIndex}, which has no key`)
+
+  // A consumer or shipper that lags keeps the old segments, so copies would only add to them.
+  const isHeld = !oldest || oldest.version! < (await wal.versions(oldest.key!)).first
+  const middle = (firstIndex + committedIndex) / 2
+  if (isHeld || wal.consumers().some(({ checkpointIndex }) => checkpointIndex < middle)) return
+
+  const live = await measureKeys(wal)
+  const liveBytes = live.reduce((sum, { bytes }) => sum + bytes, 0)
+  if (wal.stats().usedBytes < 2 * liveBytes + MIN_DEAD_BYTES) return
+
+  // Only whole segments are deleted, so the copies start a new one. The oldest keys move first.
+  await wal.rotate()
+  live.sort((a, b) => b.firstIndex - a.firstIndex)
+  const errors: unknown[] = []
+  const work = async () => {
+    while (live.length > 0 && errors.length === 0)
+      await fold(wal, live.pop()!.key, merge).catch(error => errors.push(error))
+  }
+  await Promise.all(Array.from({ length: CONCURRENCY }, work))
+  if (errors.length > 0) throw errors[0]
+
+  await wal.truncateBefore(await wal.firstLiveIndex())
+}
+
+async function measureKeys<In, Out>(wal: Wal<Out, In>) {
+  const live: { key: string; bytes: number; firstIndex: number }[] = []
+  for (const key of await wal.keys().toArray()) {
+    const measured = { key, bytes: 0, firstIndex: Infinity }
+    try {
+      for await (const { index, data, headers } of wal.replay({ key })) {
+        measured.bytes += OVERHEAD_BYTES + key.length + sizeOf(data) + (headers ? sizeOf(headers) : 0)
+        measured.firstIndex = Math.min(measured.firstIndex, index)
+      }
+    } catch (error) {
+      // The key was folded or deleted during the read.
+      if ((error as WalError).code !== 'WAL_TRUNCATED') throw error
+    }
+    live.push(measured)
+  }
+  return live
+}
+
+/** Right for `bytes()`, `text()` and `json()`. Adapt it to any other encoding. */
+function sizeOf(data: unknown): number {
+  return Buffer.byteLength(typeof data === 'string' || data instanceof Uint8Array ? data : JSON.stringify(data))
+}

@@ -1,0 +1,115 @@
+import { readFileSync } from 'node:fs'
+import { expect, it } from 'vitest'
+import { fold, reclaim } from '../../examples/reclaim.js'
+import type { Entry, Wal } from '../../src/index.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { closeAfterEach, openLog } from '../helpers/open-log.js'
+import { fromRoot } from '../helpers/project.js'
+
+const track = closeAfterEach(() => undefined)
+const open = async (fs = new SimulatedFileSystem()) => track(await openLog(fs, { reserveBytes: 0 }))
+const join = (entries: Entry<string>[]) => [{ data: entries.map(({ data }) => data).join('') }]
+const read = async (wal: Wal<string>, key: string) => join(await wal.replay({ key }).toArray())[0]!.data
+
+/** Appends 200 KB, and replaces it with one byte. */
+async function addGarbage(wal: Wal<string>): Promise<void> {
+  await wal.appendBatch(new Array(200).fill('x'.repeat(1000)), { key: 'busy' })
+  await wal.append('y', { key: 'busy', deletes: 'earlier' })
+}
+
+it('imports only walrus-wal', () => {
+  const source = readFileSync(fromRoot('examples/reclaim.ts'), 'utf8')
+  expect(source.match(/(?<=from ')[^']+/g)).toEqual(['walrus-wal'])
+})
+
+it('folds a key that gets entries during every merge, and keeps them', async () => {
+  const wal = await open()
+  await wal.append('0', { key: 'k' })
+  for (const digit of '123') {
+    const slowMerge = (entries: Entry<string>[]) => wal.append(digit, { key: 'k' }).then(() => join(entries))
+    expect(await fold(wal, 'k', slowMerge)).toBe(true)
+  }
+  expect((await wal.replay({ key: 'k' }).toArray()).map(({ data }) => data)).toEqual(['012', '3'])
+})
+
+it.each([false, true])(
+  'does not bring back a key that is deleted during the merge (truncated: %s)',
+  async truncates => {
+    const wal = await open()
+    await wal.append('old', { key: 'k' })
+    const isFolded = await fold(wal, 'k', async entries => {
+      await wal.deleteKey('k', '')
+      if (truncates) await reclaim(wal)
+      await wal.append('new', { key: 'k' })
+      return entries
+    })
+    expect([isFolded, await read(wal, 'k')]).toEqual([false, 'new'])
+  },
+)
+
+it('keeps the log near the size of its live data, despite an idle key', async () => {
+  const wal = await open()
+  await wal.append('idle', { key: 'idle' })
+  for (let round = 0; round < 5; round++) {
+    await addGarbage(wal)
+    await reclaim(wal)
+    expect(wal.stats().usedBytes).toBeLessThan(10_000)
+  }
+
+  const { lastIndex } = wal
+  await reclaim(wal)
+  expect([wal.lastIndex, await read(wal, 'idle')]).toEqual([lastIndex, 'idle'])
+})
+
+it('loses no entry, header or timestamp in a power loss or kill at any operation', async () => {
+  const fs = new SimulatedFileSystem()
+  const wal = await open(fs)
+  const keys = ['a', 'b', 'c']
+  const metadata = { headers: { by: 'ada' }, timestamp: 5 }
+  for (const key of keys) await wal.appendBatch([`${key}1`, `${key}2`], { key, ...metadata })
+  await addGarbage(wal)
+
+  const images: SimulatedFileSystem[] = []
+  fs.onOperation = () => images.push(fs.crashImage({ seed: images.length }), fs.killImage({ seed: images.length }))
+  await reclaim(wal)
+  fs.onOperation = undefined
+  expect(images.length).toBeGreaterThan(20)
+
+  for (const image of images) {
+    const recovered = await open(image)
+    await reclaim(recovered)
+    expect(recovered.stats().usedBytes).toBeLessThan(70_000)
+    for (const key of keys)
+      expect(await recovered.replay({ key }).toArray()).toMatchObject([1, 2].map(n => ({ data: key + n, ...metadata })))
+  }
+})
+
+it('waits for a consumer that lags, which then receives each live entry again', async () => {
+  const wal = await open()
+  const consumer = wal.consumer('view')
+  const received: string[] = []
+  const consume = async () => {
+    const running = consumer.run(entries => void received.push(...entries.map(({ data }) => data)))
+    await consumer.waitForCaughtUp()
+    await consumer.drain()
+    await running
+  }
+
+  await wal.append('idle', { key: 'idle' })
+  await consume()
+  await addGarbage(wal)
+  await reclaim(wal)
+  expect(wal.lastIndex).toBe(202)
+
+  await consume()
+  await reclaim(wal)
+  await consume()
+  expect([wal.firstIndex, received.slice(202).sort()]).toEqual([203, ['idle', 'y']])
+})
+
+it('refuses an entry without a key, instead of copying the log on every call', async () => {
+  const wal = await open()
+  await wal.append('no key')
+  await addGarbage(wal)
+  await expect(reclaim(wal)).rejects.toThrow(/has no key/)
+})
