@@ -1,6 +1,7 @@
 import { cluster } from './cluster.mjs'
 import { commands } from './commands.mjs'
 import { consumers } from './consumers.mjs'
+import { history } from './history.mjs'
 import { jetstream } from './jetstream.mjs'
 import { keys } from './keys.mjs'
 import { large } from './large.mjs'
@@ -43,6 +44,7 @@ export const workloads = Object.entries({
   consumers,
   service,
   cluster,
+  history,
   stalls,
   lifecycle,
   large,

@@ -12,6 +12,7 @@ import { payloads, random, times } from '../lib/data.mjs'
 import { stores } from '../lib/stores.mjs'
 import { clusterJob } from './cluster.mjs'
 import { commandContender, histories } from './commands.mjs'
+import { historyJob } from './history.mjs'
 import { lineJobs } from './lines.mjs'
 import { serviceJob } from './service.mjs'
 
@@ -235,6 +236,7 @@ export const jobs = [
     ...writeWorkload('json', (store, next) => store.appendAlone(next())),
   },
   { name: 'recovery', title: 'Start after `kill -9`, mostly loading code', ...coldStartWorkload(50_000) },
+  historyJob,
   { name: 'disk', title: 'Size', ...diskWorkload() },
   { name: 'disk-gzip', title: "Size with `compression: 'gzip'`", ...diskWorkload('gzip') },
 ].map(inTwoProcesses)
