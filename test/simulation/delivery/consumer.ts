@@ -345,10 +345,10 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
   #gaveUp(index: number, outcome: Outcome, error: unknown): void {
     this.#trace(outcome, index)
-    const message = this.#service.model.byIndex.get(index)
-    if (message === undefined) return
-    this.emit('giveUp', message, error as WalError)
-    this.#settle(message, outcome)
+    this.#service.model.withMessageAt(index, message => {
+      this.emit('giveUp', message, error as WalError)
+      this.#settle(message, outcome)
+    })
   }
 
   #lost(first: number, last: number): void {

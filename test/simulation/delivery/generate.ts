@@ -134,12 +134,13 @@ class Generator {
     const hasDeletions = this.#theme === 'erasure' || random.chance(this.#density)
     return Array.from({ length: random.pick(1, 2, 3) }, (_, position) => {
       const isSteady = position === 0 && (this.#theme === 'traits' || random.chance(0.6))
+      const count = isSteady ? random.pick(60, 100, 200) : random.pick(3, 20, 60, 150)
       return {
         at: isSteady || random.chance(0.3) ? 0 : this.#anyTime(),
         do: 'write',
         via: random.pick(...methods),
-        count: isSteady ? 200 : random.pick(3, 20, 60, 150),
-        everyMs: isSteady ? this.#healsAt / 200 : random.pick(0, 0, 10, SECOND, 10 * SECOND),
+        count,
+        everyMs: isSteady ? this.#healsAt / count : random.pick(0, 0, 10, SECOND, 10 * SECOND),
         bytes: this.#theme === 'overflow' ? random.pick(1000, 3000) : random.pick(20, 20, 400, 400, 3000),
         keys,
         seed: random.below(1e6),

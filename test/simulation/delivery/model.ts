@@ -39,6 +39,7 @@ export class LogModel {
   readonly byIndex = new Map<number, Message>()
   readonly ledgers: Ledger[] = []
   bytes = 0
+  #awaited: { index: number; use(message: Message): void }[] = []
 
   create(key: string | undefined, bytes: number): Message {
     const id = this.messages.length
@@ -56,10 +57,19 @@ export class LogModel {
     message.index = index
     this.byIndex.set(index, message)
     for (const ledger of this.ledgers) ledger.add(message)
+    for (const awaited of this.#awaited) if (awaited.index === index) awaited.use(message)
     return message
   }
 
+  /** Calls `use` as soon as the message at this index is known. */
+  withMessageAt(index: number, use: (message: Message) => void): void {
+    const message = this.byIndex.get(index)
+    if (message === undefined) this.#awaited.push({ index, use })
+    else use(message)
+  }
+
   truncateAfter(lastIndex: number): void {
+    this.#awaited = this.#awaited.filter(({ index }) => index <= lastIndex)
     for (const message of this.between(lastIndex + 1, Infinity)) {
       message.truncatedAt = clock.now
       this.byIndex.delete(message.index!)
