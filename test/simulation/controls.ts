@@ -72,7 +72,7 @@ export const CONTROLS: readonly Control[] = [
     file: RETENTION,
     from: 'neededFrom: dropsOldest ? Infinity : this.#holds.neededFrom',
     to: 'neededFrom: Infinity',
-    scenario: 'paused-for-ever',
+    scenario: 'outage-pauses-log',
     alarm: 'safety:hold-ignored',
   },
 

@@ -25,6 +25,7 @@ export const EXCEPTIONS = {
     RETENTION,
     'A log of less than 256 KiB has only a few segments, so one of them can be most of its backlog.',
   ],
+  tinyLog: [RETENTION, 'Each rotation then pauses the log or drops the newest entries, even if the consumers keep up.'],
   expiry: [TYPES, '`onError` and `maxRejectionsInRow` do not apply.'],
   mergedWrite: [RETENTION, 'The log merges queued appends into larger writes'],
 

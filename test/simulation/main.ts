@@ -8,9 +8,11 @@
 //   --application NAME  generates only this kind of application
 //   --trace             prints the scenario and what happens
 //   --alarm PREFIX      ignores other alarms, and stops at the first run that raises this one
-//   --shrink            shrinks each failing scenario, and writes it to build/simulation/
+//   --shrink            shrinks each failing scenario
 //   --control NAME      breaks a line of the product first, see controls.ts
 //   --fingerprints      prints a hash of each run
+//
+// The scenario of each failing seed is written to build/simulation/SEED.json.
 import { readFileSync, writeFileSync } from 'node:fs'
 import { parseArgs } from 'node:util'
 import type { Scenario } from './run.js'
@@ -75,12 +77,10 @@ for (const [label, scenario] of scenarios()) {
   failures++
   for (const [name, detail] of alarms) console.log(`${label}: ${name} ${detail}`)
 
-  if (values.shrink) {
-    const file = `build/simulation/${scenario.seed}.json`
-    const text = format(await shrink(scenario, alarms[0]![0]))
-    writeFileSync(file, text)
-    console.log(`${file}:\n${text}`)
-  }
+  const text = format(values.shrink ? await shrink(scenario, alarms[0]![0]) : scenario)
+  const file = `build/simulation/${scenario.seed}.json`
+  if (values.shrink || files.length === 0) writeFileSync(file, text)
+  if (values.shrink) console.log(`${file}:\n${text}`)
   if (values.alarm !== undefined) break
 }
 

@@ -81,6 +81,7 @@ async function comeToRest(service: Service): Promise<void> {
     const result = await service.attempt('append', () => service.wal.append(message.data, { key: message.key }))
     if (result === undefined) return service.run.alarm('liveness:append-fails-after-healing')
     model.confirm(message, result.value)
+    await sleep(SAMPLE_INTERVAL_MS)
   }
   await sleep(5 * MINUTE)
 

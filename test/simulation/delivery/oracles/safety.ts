@@ -26,6 +26,7 @@ export function watchSafety(service: Service): void {
 
 /** Whether the consumer, its sink and the log have been well for so long that it cannot have a backlog. */
 export function isCalm(service: Service, consumer: Consumer): boolean {
+  if (allows('tinyLog', (service.plan.wal.retention?.maxBytes ?? Infinity) < 128 * 1024)) return false
   const durationMs = 200_000 + consumer.maxDelayMs
   const isWell = consumer.handle !== undefined && consumer.sink.faults.length === 0
   return isWell && service.isCalmFor(durationMs) && since(consumer.troubleAt, consumer.faultAt) > durationMs
