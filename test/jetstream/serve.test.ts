@@ -261,6 +261,19 @@ it('does not replace a deleted log with an empty one', async () => {
   await eventually(() => expect(health(owner).reasons.join()).toContain('Cannot confirm'))
 })
 
+it('refuses a call that finds no free place in time, and never runs it', async () => {
+  const { start, startOwner, runs, openGate } = fixture()
+  const owner = await startOwner({ maxRunningCalls: 1 })
+  const standby = start({ timeoutMs: 1500 })
+  await eventually(() => standby.call('count', 'a'))
+  const first = owner.call('addAfterGate', 'a', 1)
+  await eventually(() => expect(runs).toEqual(['waiting']))
+
+  await expect(standby.call('add', 'a', 2)).rejects.toMatchObject({ code: 'WAL_OVERLOADED' })
+  openGate()
+  expect([await first, await owner.call('count', 'a'), runs]).toEqual([1, 1, ['waiting', 1]])
+})
+
 it('ends its calls when the connection closes', async () => {
   const { start, startOwner, runs } = fixture()
   await startOwner()

@@ -97,11 +97,25 @@ describe.runIf(CAN_SHARE)('call() on a shared log', () => {
   it('keeps working after a function with large arguments never returns', async () => {
     const { join } = fixture()
     await join()
-    const other = await join({ timeoutMs: 500 })
+    const other = await join({ timeoutMs: 2000 })
     const stuck = other.call('addAfterGate', 'a', 'x'.repeat(5 << 20))
     await expect(stuck).rejects.toMatchObject({ code: 'WAL_OUTCOME_UNKNOWN' })
     await eventually(async () => expect(await other.call('count', 'a')).toBe(0))
     expect(health(other).ok).toBe(true)
+  })
+
+  it('refuses a call that finds no free place in time, and never runs it', async () => {
+    const { join, runs, openGate } = fixture()
+    await expect(join({ maxRunningCalls: 0 })).rejects.toMatchObject({ code: 'WAL_INVALID_OPTION' })
+    const owner = await join({ maxRunningCalls: 1 })
+    const other = await join({ timeoutMs: 1500 })
+    const first = owner.call('addAfterGate', 'a', 1)
+    await eventually(() => expect(runs).toEqual(['waiting']))
+
+    await expect(other.call('add', 'a', 2)).rejects.toMatchObject({ code: 'WAL_OVERLOADED' })
+    expect(health(other).ok).toBe(true)
+    openGate()
+    expect([await first, await owner.call('count', 'a'), runs]).toEqual([1, 1, ['waiting', 1]])
   })
 
   it('does not join large results into one frame, which could exceed the longest string', async () => {
