@@ -14,6 +14,9 @@ export const EXCEPTIONS = {
   failedCheckpoint: [CONSUMERS_GUIDE, 'It delivers every entry **at least once** and resumes after a restart.'],
   abortedCall: [CONSUMERS_GUIDE, 'is redelivered; `close()` waits up to 1 s for the handler'],
   droppedHint: [CONSUMERS, 'Without the hint, everything after `checkpointIndex` is delivered again'],
+  corruptHintRange: [CONSUMERS, 'a corrupt entry in its range'],
+  crowdedHint: [CONSUMERS, 'It has for 600 keys or more, oldest first'],
+  unorderedTimestamps: [CONSUMERS, 'A restart in between gives it up again.'],
 
   // ---- entries may be missed
   seek: [TYPES, 'Sets the next entry to deliver.'],
@@ -44,7 +47,7 @@ export const EXCEPTIONS = {
   fullDisk: [RETENTION, 'the log stays paused until you free space.'],
   pausedLog: [RETENTION, 'keeps the appends that the log had already accepted pending.'],
   backupHoldsSpace: [RETENTION, 'the log pauses if a running backup holds the space.'],
-  followerLag: ['docs/guides/followers.md', 'A follower sees only durable entries'],
+  followerLag: [CONSUMERS, 'A follower sees a removal at its next poll.'],
   noTimeout: [CONSUMERS_GUIDE, 'Set `handlerTimeoutMs`, or a few endpoints that never answer will occupy every slot.'],
   timeoutTooShort: [CONSUMERS_GUIDE, 'then treats it as failed with `WAL_TIMEOUT`.'],
   wholeBatches: [CONSUMERS_GUIDE, 'is retried, skipped or dead-lettered as a whole.'],

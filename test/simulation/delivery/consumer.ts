@@ -39,6 +39,8 @@ interface ConsumerEvents {
   sample: [sample: Sample]
 }
 
+export const isExpiry = (error: WalError) => error.message.includes('maxAgeMs')
+
 export class SinkError extends Error {
   readonly reply: Reply
 
@@ -187,6 +189,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
     while (this.handle === handle) {
       this.rejectionsInRow = []
+      if (this.isConcurrent) this.#allowForLostHint()
       this.#beginRun()
       try {
         return await this.#run(handle)
@@ -196,6 +199,13 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
         await sleep(RERUN_DELAY_MS)
       }
     }
+  }
+
+  #allowForLostHint(): void {
+    const { ledger } = this
+    if (this.#service.damagedUntil > clock.now) ledger.allowRepeats('corruptHintRange')
+    const hasLostEntries = this.handle!.checkpointIndex + 1 < this.log.firstIndex
+    if (hasLostEntries && ledger.heads().length > 600) ledger.allowRepeats('crowdedHint')
   }
 
   #beginRun(): void {

@@ -1,8 +1,8 @@
 // health() fails when nothing moves, and passes when all is well.
 import { allows } from '../../exceptions.js'
 import { withoutValues } from '../../run.js'
-import { clock, SECOND, since } from '../../time.js'
-import type { Consumer } from '../consumer.js'
+import { after, clock, SECOND, since } from '../../time.js'
+import { type Consumer, isExpiry } from '../consumer.js'
 import { describe, SAMPLE_INTERVAL_MS } from '../sample.js'
 import type { Service } from '../service.js'
 import { MAX_REJECTIONS_IN_ROW } from './safety.js'
@@ -47,17 +47,29 @@ function failsWhileStuck(consumer: Consumer): void {
     if (allows('crash', !messages.every(message => consumer.ledger.owes(message)))) idleAt = clock.now
   })
 
+  // While every call fails, entries that expire or are deleted are no progress, unless they were the last ones.
+  let isFailing = false
+  function onRemoval(): void {
+    if (!isFailing) idleAt = clock.now
+    else after(0, () => consumer.ledger.heads().length === 0 && (idleAt = clock.now))
+  }
+  consumer.on('run', () => (isFailing = false))
+  consumer.on('reply', (_call, { status }) => (isFailing = status !== 200))
+  consumer.on('giveUp', (_message, error) => (isExpiry(error) ? onRemoval() : (idleAt = clock.now)))
+  consumer.on('lost', onRemoval)
+
   consumer.on('sample', sample => {
     const { owed, complaints, info } = sample
     if (owed.length === 0 || consumer.handle === undefined) idleAt = clock.now
-    const stuckMs = since(consumer.progressAt, consumer.runStartedAt, idleAt)
+    const stuckMs = since(consumer.deliveredAt, consumer.runStartedAt, idleAt)
     if (complaints.length > 0 || stuckMs <= STALL_MS + (consumer.plan.options.lingerMs ?? 0)) return
 
     const retrying = new Set(info?.retries?.map(({ key, index }) => key ?? index))
     const onlyRetryingKeysWait = owed.every(
       ({ key, index, createdAt }) => retrying.has(key ?? index!) || since(createdAt) < STALL_MS + consumer.maxDelayMs,
     )
-    if (!allows('retryingKeys', consumer.isConcurrent && onlyRetryingKeysWait))
+    const hasSucceeded = consumer.deliveredAt >= consumer.runStartedAt
+    if (!allows('retryingKeys', consumer.isConcurrent && hasSucceeded && onlyRetryingKeysWait))
       consumer.alarm('health:passes-while-stuck', describe(sample))
   })
 }

@@ -1,7 +1,7 @@
 // Nothing wrong is ever delivered, and nothing is lost or repeated without a cause.
 import { allows } from '../../exceptions.js'
 import { after, clock, MINUTE, since } from '../../time.js'
-import type { Consumer } from '../consumer.js'
+import { type Consumer, isExpiry } from '../consumer.js'
 import type { Message } from '../model.js'
 import { FOLLOWER_POLL_MS, type Service } from '../service.js'
 
@@ -75,7 +75,9 @@ function repeatsNothing(consumer: Consumer): void {
       consumer.alarm(`safety:repeat-after-${outcome}`, `entry ${message.index}`)
   }
 
-  consumer.on('giveUp', message => check(message))
+  consumer.on('giveUp', (message, error) => {
+    if (!allows('unorderedTimestamps', isExpiry(error) && clock.skewMs !== 0)) check(message)
+  })
   consumer.on('request', ({ messages, epoch }) => {
     for (const message of messages) check(message, epoch)
   })
@@ -91,7 +93,7 @@ function givesUpOnlyWhatFails(service: Service, consumer: Consumer): void {
   consumer.on('reply', ({ messages }) => messages.length === 1 && failedAlone.add(messages[0]!))
 
   consumer.on('giveUp', (message, error) => {
-    if (allows('expiry', error.message.includes('maxAgeMs'))) return
+    if (allows('expiry', isExpiry(error))) return
     const isUndecodable =
       service.badDecoder.until > consumer.runStartedAt && message.id % service.badDecoder.every === 5
     if (allows('undecodableEntry', isUndecodable)) return
@@ -106,15 +108,17 @@ function givesUpOnlyWhatFails(service: Service, consumer: Consumer): void {
 }
 
 function expiresExactlyTheOldEntries(consumer: Consumer): void {
-  const { maxAgeMs = Infinity } = consumer.plan.options
+  const { maxAgeMs = Infinity, wholeBatches } = consumer.plan.options
   consumer.on('call', (_call, entries) => {
-    if (entries.length > 0 && entries.every(({ timestamp }) => Date.now() - timestamp > maxAgeMs + 1))
-      consumer.alarm('safety:expired-entry-delivered', `entry ${entries[0]!.index}`)
+    const expired = entries.filter(({ timestamp }) => Date.now() - timestamp > maxAgeMs + 1)
+    // A batch expires with its newest entry.
+    const mayBeMixed = allows('wholeBatches', wholeBatches === true && expired.length < entries.length)
+    if (expired.length > 0 && !mayBeMixed) consumer.alarm('safety:expired-entry-delivered', `entry ${expired[0]!.index}`)
   })
   consumer.on('giveUp', ({ index, timestamp, createdAt }, error) => {
     // The wall clock can step between the creation of a message and its append.
     const ageMs = Math.max(Date.now() - timestamp, since(createdAt))
-    if (error.message.includes('maxAgeMs') && ageMs < maxAgeMs - 1) consumer.alarm('safety:expired-early', `${index}`)
+    if (isExpiry(error) && ageMs < maxAgeMs - 1) consumer.alarm('safety:expired-early', `${index}`)
   })
 }
 
