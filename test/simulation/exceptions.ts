@@ -38,6 +38,7 @@ export const EXCEPTIONS = {
   failedOnLost: [TYPES, 'and otherwise the run rejects.'],
   storageError: [CONSUMERS, 'can be retried, but stop the run instead of causing a skip or a dead letter.'],
   undecodableEntry: [CONSUMERS, 'The policy applies to that entry without a handler call'],
+  missingKeyTable: ['docs/reference/durability.md', 'A sealed segment is scanned too if a crash or a full disk has left it without a table.'],
   damagedEntry: [
     'docs/reference/durability.md',
     'A forward read delivers the entries up to the damaged commit, and then fails.',

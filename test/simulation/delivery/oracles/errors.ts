@@ -36,8 +36,9 @@ function explainsRejection(service: Service, { name, startedAt, expected }: Oper
     }
     case 'WAL_IO':
     case 'WAL_CORRUPT': {
-      const needsNoOldEntry = ['open', 'close', 'append'].includes(name)
-      return allows('damagedEntry', service.damagedUntil > startedAt && !needsNoOldEntry)
+      if (service.damagedUntil <= startedAt) return false
+      if (name === 'append') return allows('missingKeyTable', service.cutAt >= 0 || service.disk.fullUntil >= 0)
+      return allows('damagedEntry', name !== 'open' && name !== 'close')
     }
     case 'WAL_INVALID_ENTRY':
       return allows('undecodableEntry', name === 'command' && service.badDecoder.until > startedAt)

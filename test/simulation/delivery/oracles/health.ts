@@ -36,6 +36,8 @@ const isAheadOfLog = ({ handle, log }: Consumer) => handle !== undefined && hand
 /** A restore has removed entries that the consumer has processed. */
 function failsWhileAheadOfLog(consumer: Consumer): void {
   consumer.on('sample', sample => {
+    // A run rejects only once its calls have finished.
+    if (consumer.inFlight.size > 0) return
     if (isAheadOfLog(consumer) && sample.complaints.length === 0 && since(consumer.runStartedAt) > SAMPLE_INTERVAL_MS)
       consumer.alarm('health:passes-without-history', describe(sample))
   })

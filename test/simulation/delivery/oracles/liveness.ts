@@ -85,7 +85,9 @@ function neverStalls(consumer: Consumer): void {
     // A chunk is halved until it gets through, and a call can be unlucky several times.
     const needsLuck = consumer.isConcurrent ? sink.has('flaky', 'rate') : sink.faults.length > 0
     const attemptMs = consumer.longestPauseMs + (sink.has('hang', 'slow') ? (consumer.timeoutMs ?? 0) : 0)
-    if (since(consumer.progressAt, excusedAt) > MINUTE + (needsLuck ? 12 : 2) * attemptMs)
+    // Behind a rate limiter, only the calls that it admits tell anything about the chunk.
+    const permitMs = Math.max(0, ...sink.faults.map(fault => (fault.kind === 'rate' ? fault.intervalMs : 0)))
+    if (since(consumer.progressAt, excusedAt) > MINUTE + (needsLuck ? 12 : 2) * (attemptMs + permitMs))
       consumer.alarm(`liveness:stall:${faultKinds(consumer)}`, describe(sample))
   })
 }
