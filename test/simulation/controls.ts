@@ -38,7 +38,7 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'a retry sends deleted entries',
     file: ATTEMPTS,
-    from: "if (stored.length > 0 && stored[0]!.index < firstIndex) return 'removed'",
+    from: "if (entries.length > 0 && entries[0]!.index < firstIndex) return 'removed'",
     to: '',
     scenario: 'outage-drops-oldest',
     alarm: 'safety:deleted-entry-delivered',
@@ -80,8 +80,8 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'a backoff never ends',
     file: EXECUTOR,
-    from: 'isDue && lane.wake === wake && wake()',
-    to: 'isDue',
+    from: '() => this.#wakeLane(lane), delayMs',
+    to: '() => {}, delayMs',
     scenario: 'one-key-is-down',
     alarm: 'liveness:key-waits-beside-free-slot',
   },
@@ -106,8 +106,8 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'Retry-After is ignored',
     file: POLICY,
-    from: 'Math.max(this.#backoffMs(attempt), retryAfterMs)',
-    to: 'this.#backoffMs(attempt)',
+    from: 'Math.max(this.#backoffMs(earlierFailures + 1), retryAfterMs)',
+    to: 'this.#backoffMs(earlierFailures + 1)',
     scenario: 'size-limit-behind-rate-limit',
     alarm: 'work:retry-after-ignored',
   },
@@ -140,9 +140,9 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'a retry is never cleared',
     file: 'src/consumers/delivery-status.ts',
-    from: 'this.#retrying.delete(index)',
-    to: 'this.#retrying.has(index)',
-    scenario: 'size-limit-behind-rate-limit',
+    from: 'if (retry.report === undefined) return\n',
+    to: 'return\n',
+    scenario: 'one-key-is-down',
     alarm: 'health:retry-is-stale',
   },
   {
