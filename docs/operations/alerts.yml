@@ -77,6 +77,14 @@ groups:
         annotations:
           summary: 'p99 fsync latency of {{ $labels.log }} exceeds 1 s'
           runbook: 'docs/operations/runbook.md#syncs-are-slow'
+      - alert: WalrusManyProducers
+        expr: 'walrus_producers > 800'
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: '{{ $labels.log }} has {{ $value }} of at most 1,024 producers'
+          runbook: 'docs/operations/runbook.md#there-are-too-many-producers'
       - alert: WalrusFollowerBehind
         expr: 'walrus_follower_unconfirmed_entries > 0'
         for: 10m

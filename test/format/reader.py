@@ -141,6 +141,8 @@ class Segment:
         if crc32(snapshot) != self.snapshot_crc:
             raise Corrupt(f"{self.name} has a corrupt producer snapshot")
         states = json.loads(snapshot.split(b"\n")[0])["producers"] if snapshot else []
+        if states is None:
+            raise Corrupt(f"{self.name} records that the producers were lost")
         return {state["id"]: state["sequence"] for state in states}
 
     def scan(self, limit):

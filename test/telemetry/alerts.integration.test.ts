@@ -36,6 +36,7 @@ const CASES: [alert: string, series: Record<string, string>][] = [
       'walrus_sync_duration_seconds_bucket{le="+Inf"}': '0+100x179',
     },
   ],
+  ['WalrusManyProducers', { walrus_producers: incident(900) }],
   ['WalrusFollowerBehind', { walrus_follower_unconfirmed_entries: incident(3) }],
   ['WalrusShipperFailed', { 'walrus_shipper_state{state="failed"}': incident(1) }],
   ['WalrusArchiveBehind', { walrus_shipper_lag_seconds: incident(600) }],

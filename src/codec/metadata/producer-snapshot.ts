@@ -11,7 +11,19 @@ import { SEGMENT_HEADER_BYTES } from './segment-header.js'
  *   {"producers":[{"id":"pg","sequence":"123"},{"id":"import","sequence":"9","checksum":456}]}
  *
  * Kafka keeps the same data in .snapshot files. Inside the segment, it is part of every backup and archive.
+ *
+ * If corruption kept the writer from reading the state, the line is {"producers":null}. Later segments repeat it. An
+ * empty list would make the log accept every duplicate.
  */
+
+/** The producers before a segment's first entry. */
+export type ProducerSnapshot = ProducerStates | 'lost'
+
+const LOST_LINE = '{"producers":null}\n'
+
+export function isLostSnapshot(bytes: Buffer): boolean {
+  return bytes.toString('latin1', 0, LOST_LINE.length) === LOST_LINE
+}
 
 export function encodeProducers(states: ProducerStates): Buffer {
   return Buffer.from(`${JSON.stringify({ producers: Array.from(states.values(), producerToJson) })}\n`)
@@ -30,10 +42,10 @@ export function decodeProducers(bytes: Buffer): Map<string, ProducerState> | und
 /** Returns the header to write and the bytes that follow it. `states` is undefined if the log never had a producer. */
 export function withProducerSnapshot(
   header: SegmentHeader,
-  states: ProducerStates | undefined,
+  states: ProducerSnapshot | undefined,
 ): { header: SegmentHeader; snapshot: Buffer } {
   if (states === undefined) return { header: { ...header, producers: undefined }, snapshot: Buffer.alloc(0) }
-  const line = encodeProducers(states)
+  const line = states === 'lost' ? Buffer.from(LOST_LINE) : encodeProducers(states)
   // The first commit of a binary segment starts at a block boundary, so writing it never rewrites the snapshot.
   const alignment = header.format === 'binary' ? SEGMENT_HEADER_BYTES : 1
   const snapshot = Buffer.concat([line], Math.ceil(line.length / alignment) * alignment)

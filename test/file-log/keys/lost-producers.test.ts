@@ -1,0 +1,110 @@
+import { describe, expect, it } from 'vitest'
+import { repairWal, verifyWal } from '../../../src/admin/index.js'
+import { followWal, health, text, type Wal } from '../../../src/index.js'
+import { readGauges } from '../../../src/telemetry/metrics/gauges.js'
+import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { fakeLogger } from '../../helpers/fake-logger.js'
+import { closeAfterEach, openLog } from '../../helpers/open-log.js'
+import { walError } from '../../helpers/waiting.js'
+import { FORMATS, sequences } from './fixture.js'
+
+const track = closeAfterEach(() => undefined)
+const producer = (sequence: number) => ({ producer: { id: 'import', sequence } })
+const gaugeOf = (wal: Parameters<typeof readGauges>[0]) =>
+  readGauges(wal).find(({ name }) => name === 'walrus_producers')?.value
+
+async function expectRefused(wal: Wal<string>): Promise<void> {
+  expect(health(wal).reasons).toContainEqual(expect.stringContaining('producer sequences were lost'))
+  await walError(wal.append('again', producer(1)), 'WAL_CORRUPT')
+  await walError(wal.appendBatch([], producer(100)), 'WAL_CORRUPT')
+  await walError(wal.append('new', { producer: { id: 'other', sequence: 1 } }), 'WAL_CORRUPT')
+  await walError(wal.lastSequence('import'), 'WAL_CORRUPT')
+  await walError(wal.deleteProducer('import'), 'WAL_CORRUPT')
+  expect(gaugeOf(wal)).toBeUndefined()
+  expect((await wal.get(await wal.append('plain'))).data).toBe('plain')
+}
+
+describe.each(FORMATS)('producers behind a bad block (%s)', format => {
+  const open = async (fs: SimulatedFileSystem, directory = '/log') =>
+    track(await openLog(fs, { format, directory, logger: fakeLogger().logger }))
+
+  /** Entry 5 of 10 is corrupt. */
+  async function setUp() {
+    const fs = new SimulatedFileSystem()
+    const first = await open(fs)
+    for (let n = 1; n <= 10; n++) await first.append(`<entry ${n}>`, producer(n))
+    const { path } = first.segments()[0]!
+    await first.close()
+
+    const bytes = Buffer.from(fs.contents(path))
+    bytes[bytes.indexOf('<entry 5>') + 1]! ^= 1
+    fs.place(path, bytes)
+    return { fs, wal: await open(fs) }
+  }
+
+  it.each(['a rotation', 'a truncation'])('are refused after %s, while other calls work', async event => {
+    const { fs, wal } = await setUp()
+    await wal.rotate()
+    if (event === 'a truncation') await wal.truncateAfter((await wal.append('removed')) - 1)
+    await expectRefused(wal)
+    expect((await wal.replay({ to: 4 }).toArray()).length).toBe(4)
+
+    await expectRefused(await open(fs.kill()))
+  })
+
+  it('are refused after a crash', async () => {
+    const { fs, wal } = await setUp()
+    // Recovery then starts after the block, and does not meet it before it looks for the producers.
+    for (let n = 0; n < 40; n++) await wal.append('x'.repeat(1 << 17))
+    await expectRefused(await open(fs.kill()))
+  })
+
+  it('stay refused after retention, a restart and a backup', async () => {
+    const { fs, wal } = await setUp()
+    await wal.rotate()
+    await wal.append('plain')
+    await wal.rotate()
+    await wal.truncateBefore(12)
+    await wal.verify()
+    await expectRefused(wal)
+    await wal.backup('/backup')
+    await wal.close()
+
+    for (const directory of ['/log', '/backup']) await expectRefused(await open(fs, directory))
+    const follower = track(await followWal('/log', { fileSystem: fs, encoding: text() }))
+    await walError(follower.producers(), 'WAL_CORRUPT')
+    const { warnings } = await repairWal('/log', { strategy: 'salvage', dryRun: true, fileSystem: fs })
+    expect(warnings).toContainEqual(expect.stringContaining('Check producers()'))
+  })
+
+  it('are rebuilt by a repair', async () => {
+    const { fs, wal } = await setUp()
+    await wal.rotate()
+    await wal.append('plain')
+    await wal.close()
+
+    const { output } = await repairWal('/log', { strategy: 'salvage', dryRun: false, fileSystem: fs })
+    expect((await verifyWal(output, { fileSystem: fs })).findings).toMatchObject([{ kind: 'gap' }])
+    const repaired = await open(fs, output)
+    expect([await sequences(repaired), health(repaired).ok]).toEqual([{ import: 10 }, true])
+    await walError(repaired.append('again', producer(10)), 'WAL_DUPLICATE')
+  })
+})
+
+it('counts the producers in a gauge, also after a restart and on a follower', async () => {
+  const fs = new SimulatedFileSystem()
+  const wal = await openLog(fs)
+  expect(gaugeOf(wal)).toBe(0)
+  for (const id of ['a', 'b', 'c']) await wal.append('x', { producer: { id, sequence: 1 } })
+  await wal.deleteProducer('b')
+  await wal.append('plain')
+  expect(gaugeOf(wal)).toBe(2)
+  await wal.close()
+
+  const reopened = track(await openLog(fs))
+  await reopened.append('plain')
+  expect(gaugeOf(reopened)).toBe(2)
+  await reopened.rotate()
+  expect(gaugeOf(reopened)).toBe(2)
+  expect(gaugeOf(track(await followWal('/log', { fileSystem: fs, encoding: text() })))).toBe(2)
+})
