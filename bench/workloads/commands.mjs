@@ -206,10 +206,10 @@ const hotKey = {
 /** Nearly a full segment. */
 const RESTART_HISTORY = { events: 220_000, keys: 11_000 }
 
-function restartWorkload({ crash }) {
+function restartWorkload({ crash, keyCount = RESTART_HISTORY.keys }) {
   const contender = (name, create) => async context => {
     const { root, directory, scaled } = context
-    const keys = scaled(RESTART_HISTORY.keys)
+    const keys = scaled(keyCount)
     const history = { events: 20 * keys, keys }
     const [original, copy] = ['original', 'copy'].map(folder => join(directory, folder))
     mkdirSync(original)
@@ -356,6 +356,29 @@ const openAppendClose = {
   },
 }
 
+const TAILS = 500
+
+/** Each tenant has a tail, and they take turns to get an entry. */
+const tenantTails = optionsOf => async context => {
+  const wal = await context.walrus.openWal(context.directory, { encoding: context.walrus.json(), sync: 'never' })
+  let onEntry
+  const tails = times(TAILS, async tenant => {
+    for await (const { data } of wal.tail(optionsOf(tenant))) onEntry([tenant, data])
+  })
+  context.after(() => Promise.all([wal.close(), ...tails]))
+
+  let turn = 0
+  return async () => {
+    const tenant = ++turn % TAILS
+    const delivered = new Promise(resolve => {
+      onEntry = resolve
+    })
+    await wal.append(turn, { key: `${tenant}/orders` })
+    assert.deepEqual(await delivered, [tenant, turn])
+    return 1
+  }
+}
+
 export const commands = [
   {
     name: 'aggregates-20',
@@ -427,6 +450,23 @@ export const commands = [
     title: 'The same after kill -9',
     target: 16,
     ...restartWorkload({ crash: true }),
+  },
+  {
+    name: 'restart-keyed-15mb',
+    title: 'Restart with a 15 MB keyed segment, to the first command',
+    target: 10,
+    ...restartWorkload({ crash: false, keyCount: 2500 }),
+  },
+  {
+    name: 'prefix-tails',
+    title: 'A commit beside 500 tails with `keyPrefix`, of which one gets the entry',
+    unit: 'µs CPU',
+    target: 3,
+    warmUpMs: 1500,
+    contenders: {
+      'walrus-wal': tenantTails(tenant => ({ keyPrefix: `${tenant}/` })),
+      'with `key`': tenantTails(tenant => ({ key: `${tenant}/orders` })),
+    },
   },
   {
     name: 'key-prefix-scan',

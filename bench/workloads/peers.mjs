@@ -140,16 +140,23 @@ function getRandom(store, count) {
   return 1000
 }
 
-function coldStartWorkload(entriesBeforeCrash) {
+function coldStartWorkload(storedEntries, { crash = true, unit = 'ms' } = {}) {
   const contenders = forEachStore((name, { root, directory, scaled }) => () => {
-    const entries = scaled(entriesBeforeCrash)
+    const entries = scaled(storedEntries)
     const options = { name, root, directory: mkdtempSync(join(directory, 'store-')), event: payloads.json(0) }
-    if (entries > 0) spawnSync(process.execPath, [COLD_START, JSON.stringify({ ...options, crashAfter: entries })])
-    return Number(
-      execFileSync(process.execPath, [COLD_START, JSON.stringify({ ...options, expectedEntries: entries })]),
-    )
+    if (entries > 0) spawnSync(process.execPath, [COLD_START, JSON.stringify({ ...options, fill: entries, crash })])
+    const printed = execFileSync(process.execPath, [
+      COLD_START,
+      JSON.stringify({ ...options, expectedEntries: entries }),
+    ])
+    return JSON.parse(printed)[unit]
   })
-  return { unit: 'ms', contenders }
+  return { unit, contenders }
+}
+
+function startMemoryWorkload() {
+  const { unit, contenders } = coldStartWorkload(50_000, { crash: false, unit: 'MiB' })
+  return { unit, contenders: { 'walrus-wal': contenders['walrus-wal'], SQLite: contenders.SQLite } }
 }
 
 /** Appends at a fixed rate from a 1 ms timer. `summarize` gets the time that the event loop was busy between ticks. */
@@ -270,4 +277,5 @@ export const peers = [
   { name: 'replay', title: '`replay({ copy: true }).chunks()`, bytes', ...readWorkload('bytes', replay) },
   { name: 'get-bytes', title: 'Random `getSync()`, bytes', ...readWorkload('bytes', getRandom) },
   { name: 'first-append', title: 'Import, create and first append', ...coldStartWorkload(0) },
+  { name: 'start-memory', title: 'Memory added by import, open and one append', target: 3.1, ...startMemoryWorkload() },
 ]
