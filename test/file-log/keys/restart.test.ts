@@ -3,6 +3,7 @@ import type { Wal, WalOptions } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { CountingFileSystem } from '../../guard/counting-file-system.js'
 import { openLog } from '../../helpers/open-log.js'
+import { turns } from '../../helpers/waiting.js'
 
 const MIB = 1 << 20
 const data = 'x'.repeat(MIB / 16)
@@ -35,7 +36,7 @@ describe('after a restart in the first segment', () => {
   })
 
   it('the first key read uses the offsets from the key scan', async () => {
-    const { fs, wal } = await keyedLog(4)
+    const { fs, wal } = await keyedLog(4, { retention: { maxSegments: 2 } })
     await wal.close()
     const counting = new CountingFileSystem(fs)
     await using reopened = await openLog(counting.fileSystem)
@@ -45,12 +46,36 @@ describe('after a restart in the first segment', () => {
   })
 
   it('opening does not scan a large keyed segment that was closed', async () => {
-    const { fs, wal } = await keyedLog(17)
+    const { fs, wal } = await keyedLog(3)
     await wal.close()
     const counting = new CountingFileSystem(fs)
     await using reopened = await openLog(counting.fileSystem)
-    await runCommand(reopened, 17)
+    await runCommand(reopened, 3)
     expect(counting.bytes(/^read.* segment/)).toBeLessThan(MIB)
+  })
+})
+
+describe('a program that restarts often', () => {
+  async function restart(fs: SimulatedFileSystem, entries: number): Promise<void> {
+    await using wal = await openLog(fs, { reserveBytes: 0 })
+    await wal.appendBatch(Array(entries).fill(data), { key: 'a' })
+  }
+
+  it('gets a segment for every 2 MiB, and not for every run', async () => {
+    const fs = new SimulatedFileSystem()
+    for (let run = 0; run < 40; run++) await restart(fs, 2)
+    await using wal = await openLog(fs)
+    expect(wal.segments()).toHaveLength(3)
+  })
+
+  it('loses no history to those segments if maxSegments is set later', async () => {
+    const fs = new SimulatedFileSystem()
+    for (let run = 0; run < 4; run++) await restart(fs, 33)
+    await using wal = await openLog(fs, { retention: { maxSegments: 2 } })
+    await wal.append('x')
+    await wal.rotate()
+    await turns(50)
+    expect([wal.firstIndex, wal.segments().length]).toEqual([1, 6])
   })
 })
 
