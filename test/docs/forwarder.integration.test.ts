@@ -7,9 +7,11 @@ import { expect, it, onTestFinished, vi } from 'vitest'
 import { openWal, text } from 'walrus-wal'
 import { range } from '../contract/fixture.js'
 import { requireTools } from '../helpers/machine.js'
+import { IS_SOAK } from '../helpers/tier.js'
 import { startSink } from '../http/sink.js'
 import { freePort } from '../jetstream/server.js'
 import { numbersOf, startProgram } from '../pino/app.js'
+import { startOpenSearch } from './opensearch.js'
 import { sample, writeProgram } from './programs.js'
 
 const until = (condition: () => unknown) => vi.waitUntil(condition, { timeout: 60_000 })
@@ -123,11 +125,16 @@ it('stores each document once in a _bulk endpoint, and dead-letters only the bad
   const outages = [
     { status: 429, error: { type: 'cluster_block_exception' } },
     { status: 400, error: { type: 'index_closed_exception' } },
+    {
+      status: 400,
+      error: { type: 'illegal_argument_exception', reason: 'no write index is defined for alias [logs]' },
+    },
   ]
   const sink = await startSink(({ lines }, response) => {
     const items = range(0, lines.length / 2 - 1).map(i => {
       const [id, { n }] = [JSON.parse(lines[2 * i]!).create._id, JSON.parse(lines[2 * i + 1]!)]
       if (n === 7) return { status: 400, error: { type: 'mapper_parsing_exception', reason: 'not a number' } }
+      if (n === 9) return { status: 400, error: { type: 'illegal_argument_exception', reason: 'mapper [x] cannot' } }
       if (documents.has(id)) return { status: 409 }
       if (n === 20 && outages.length > 0) return outages.shift()
       documents.set(id, n)
@@ -146,9 +153,62 @@ it('stores each document once in a _bulk endpoint, and dead-letters only the bad
     await Promise.all([wal.close(), deadLetter.close()])`)
 
   const program = startProgram(cwd, 'main.mjs')
-  expect([await program.ended, program.stdout]).toEqual([0, '7 not a number\n'])
-  expect([...documents.values()]).toEqual(range(1, 20).filter(n => n !== 7))
+  expect([await program.ended, program.stdout]).toEqual([0, '7 not a number\n9 mapper [x] cannot\n'])
+  expect([...documents.values()]).toEqual(range(1, 20).filter(n => n !== 7 && n !== 9))
 })
+
+it.runIf(IS_SOAK)(
+  'dead-letters what OpenSearch refuses, and waits while it is misconfigured',
+  async () => {
+    const { url, request } = await startOpenSearch()
+    const long = 'x'.repeat(40_000)
+    const bad = [
+      { samples: [1.5, 2] },
+      { mixed: [1, 'a'] },
+      { items: [{ a: 1 }, 'b'] },
+      { a: 1, 'a.b': 2 },
+      Object.fromEntries(range(1, 1001).map(i => [`key${i}`, i])),
+      { word: long },
+      { flat: { long } },
+      { n: 'not a number' },
+      range(1, 30).reduce<object>(inner => ({ inner }), { leaf: 1 }),
+      { '': 1 },
+      { '.': 1 },
+      { _id: 'reserved' },
+      [1, 2],
+      'a string',
+      null,
+    ]
+    const documents = bad.flatMap((document, i) => [document, { n: i }])
+
+    const mappings = { properties: { n: { type: 'long' }, word: { type: 'keyword' }, flat: { type: 'flat_object' } } }
+    await request('PUT', '/logs-1', { mappings, aliases: { logs: { is_write_index: false } } })
+    const cwd = writeProgram(`${sample('reference/sinks.md', 'checkBulk')}
+    import { readFileSync } from 'node:fs'
+    import { json, openWal } from 'walrus-wal'
+    const [wal, deadLetter] = await Promise.all(['buffer', 'dead'].map(name => openWal(name, { encoding: json() })))
+    await wal.appendBatch(JSON.parse(readFileSync('documents.json', 'utf8')))
+    const consumer = wal.consumer('bulk').on('retry', ({ error }) => console.error(error.message))
+    forwardToBulk(consumer, '${url}/logs/_bulk?pipeline=enrich', deadLetter)
+    await consumer.waitForCaughtUp()
+    console.log(JSON.stringify((await deadLetter.replay().toArray()).map(({ data }) => data)))
+    await Promise.all([wal.close(), deadLetter.close()])`)
+    writeFileSync(join(cwd, 'documents.json'), JSON.stringify(documents))
+    const program = startProgram(cwd, 'main.mjs')
+
+    await until(() => program.stderr.includes('pipeline with id [enrich] does not exist'))
+    await request('PUT', '/_ingest/pipeline/enrich', { processors: [] })
+    await until(() => program.stderr.includes('no write index'))
+    await request('POST', '/_aliases', { actions: [{ add: { index: 'logs-1', alias: 'logs', is_write_index: true } }] })
+
+    await expect.poll(() => program.stdout || program.stderr, { timeout: 60_000 }).toMatch(/^\[/)
+    expect(await program.ended).toBe(0)
+    expect(JSON.parse(program.stdout)).toEqual(bad)
+    await request('POST', '/logs/_refresh')
+    expect(await request('GET', '/logs/_count')).toMatchObject({ count: bad.length })
+  },
+  420_000,
+)
 
 it('resends what a sink received in the 15 s before its crash', async () => {
   const sink = await startSink()

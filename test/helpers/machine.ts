@@ -14,7 +14,7 @@ export function requireRoot(...tools: string[]): void {
 }
 
 /** Returns the path of a program on PATH. */
-function findTool(tool: string): string | undefined {
+export function findTool(tool: string): string | undefined {
   const directories = (process.env['PATH'] ?? '').split(delimiter)
   return directories.map(directory => join(directory, tool)).find(isExecutable)
 }

@@ -24,15 +24,27 @@ function isCalledByDependency() {
 }
 
 // open(2) takes the lock of flock(2) if it gets O_EXLOCK.
+const locks = flags => typeof flags === 'number' && (flags & O_EXLOCK) !== 0
+const flock = fd =>
+  spawnSync('/usr/bin/flock', ['-xn', '3'], { stdio: ['ignore', 'ignore', 'ignore', fd] }).status === 0
+
 const { open, openSync } = fs
 fs.openSync = (path, flags, mode) => {
-  const locks = typeof flags === 'number' && (flags & O_EXLOCK) !== 0
-  if (!locks) return openSync(path, flags, mode)
+  if (!locks(flags)) return openSync(path, flags, mode)
 
   const fd = openSync(path, flags & ~(O_EXLOCK | BSD_O_NONBLOCK), mode)
-  const { status } = spawnSync('/usr/bin/flock', ['-xn', '3'], { stdio: ['ignore', 'ignore', 'ignore', fd] })
-  if (status === 0) return fd
+  if (flock(fd)) return fd
   fs.closeSync(fd)
+  throw systemError('EAGAIN', -35, path)
+}
+
+const openHandle = fs.promises.open
+fs.promises.open = async (path, flags, mode) => {
+  if (!locks(flags)) return openHandle(path, flags, mode)
+
+  const handle = await openHandle(path, flags & ~(O_EXLOCK | BSD_O_NONBLOCK), mode)
+  if (flock(handle.fd)) return handle
+  await handle.close()
   throw systemError('EAGAIN', -35, path)
 }
 
