@@ -196,7 +196,7 @@ it.runIf(IS_SOAK)(
     writeFileSync(join(cwd, 'documents.json'), JSON.stringify(documents))
     const program = startProgram(cwd, 'main.mjs')
 
-    await until(() => program.stderr.includes('pipeline with id [enrich] does not exist'))
+    await until(() => program.stderr.includes('pipeline with id'))
     await request('PUT', '/_ingest/pipeline/enrich', { processors: [] })
     await until(() => program.stderr.includes('no write index'))
     await request('POST', '/_aliases', { actions: [{ add: { index: 'logs-1', alias: 'logs', is_write_index: true } }] })

@@ -1,5 +1,7 @@
 // Real pino in child processes. These tests are in the unit tier because it runs on every supported Node.js.
+import { join } from 'node:path'
 import { expect, it } from 'vitest'
+import { openWal, text } from '../../src/index.js'
 import transport from '../../src/pino/index.js'
 import { range } from '../contract/fixture.js'
 import { walError } from '../helpers/waiting.js'
@@ -24,12 +26,34 @@ it('keeps the lines of an exit and an uncaught error during an outage, and sends
   expect(numbersOf(sink.stored)).toEqual(range(1, 1001))
 })
 
+it('releases the lock when pino terminates the worker', async () => {
+  const [cwd, sink] = [programDirectory(), await startSink()]
+  // This is what happens to the worker of a logger that is garbage-collected.
+  const code = `const stream = logger[pino.symbols.streamSym].on('error', () => {})
+    log(1, 1); await flush(); await stream.worker.terminate(); console.log('terminated'); await stdinEnded()`
+  const app = startApp(cwd, { url: sink.url }, `process.stdin.resume(); ${code}`)
+  await expect.poll(() => app.stdout || app.stderr, { timeout: 60_000 }).toBe('terminated\n')
+
+  await using wal = await openWal(join(cwd, 'buffer'), { encoding: text() })
+  expect(wal.lastIndex).toBe(1)
+})
+
+const PEM = '-----BEGIN CERTIFICATE-----'
+
 it.each([
   { url: 'http://127.0.0.1/' },
   { directory: 'unused' },
   { directory: 'unused', url: 'localhost:9428' },
   { directory: 'unused', url: 'http://127.0.0.1/', maxBytes: 1 },
   { directory: 'unused', url: 'http://127.0.0.1/', onError: 'stop' },
+  { directory: 'unused', url: 'http://127.0.0.1/', exitTimeoutMs: -1 },
+  { directory: 'unused', url: 'http://127.0.0.1/', maxAgeMs: 0 },
+  { directory: 'unused', url: 'http://127.0.0.1/', retry: { minDelayMs: 2, maxDelayMs: 1 } },
+  { directory: 'unused', url: 'http://127.0.0.1/', tls: { ca: PEM } },
+  { directory: 'unused', url: 'https://127.0.0.1/', tls: { ca: 'ca.pem' } },
+  { directory: 'unused', url: 'https://127.0.0.1/', tls: { cert: PEM } },
+  { directory: 'unused', url: 'https://127.0.0.1/', tls: { cert: PEM, key: PEM } },
+  { directory: 'unused', url: 'https://127.0.0.1/', tls: { rejectUnauthorized: false } },
 ])('refuses the options %j at the start', async options => {
   await walError(transport(options as never), 'WAL_INVALID_OPTION')
 })

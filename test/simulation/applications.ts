@@ -1,5 +1,6 @@
 import { calls } from './calls/application.js'
 import { delivery } from './delivery/application.js'
+import { pino } from './pino/application.js'
 import { Random } from './random.js'
 import { type Application, Run, type RunOptions, type Scenario } from './run.js'
 import { snapshots } from './snapshots/application.js'
@@ -8,6 +9,7 @@ const APPLICATIONS: Record<string, Application<object>> = {
   calls,
   delivery,
   snapshots,
+  pino,
 }
 
 export function applicationOf(name: string): Application<object> {

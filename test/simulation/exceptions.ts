@@ -4,6 +4,7 @@
 const CALLS = 'docs/reference/calls.md'
 const CONSUMERS_GUIDE = 'docs/guides/consumers.md'
 const CONSUMERS = 'docs/reference/consumers.md'
+const SINKS = 'docs/reference/sinks.md'
 const RETENTION = 'docs/reference/retention.md'
 const TYPES = 'src/core/types.ts'
 
@@ -55,7 +56,7 @@ export const EXCEPTIONS = {
   keyLimit: [CONSUMERS_GUIDE, 'Delivery pauses while 1,024 keys are unfinished'],
   independentRetries: [CONSUMERS, 'each key advances by itself.'],
   retrySlots: [CONSUMERS, 'get at most half of the slots'],
-  retryAfterPausesRun: ['docs/reference/sinks.md', 'With `concurrency`, the pause applies to every'],
+  retryAfterPausesRun: [SINKS, 'With `concurrency`, the pause applies to every'],
 
   // ---- a call may fail, or start late
   hiddenQueue: [CALLS, 'Otherwise an overload still ends in unknown outcomes.'],
@@ -69,6 +70,16 @@ export const EXCEPTIONS = {
   aheadOfFollower: ['docs/reference/semantics.md', 'The consumer waits and counts as stalled, so `health()` fails.'],
   retryingKeys: [CONSUMERS_GUIDE, 'So is one in which some keys fail while others succeed'],
   rejectionLimit: [CONSUMERS_GUIDE, 'After ten rejected entries in a row'],
+
+  // ---- the pino transport
+  pinoFullBuffer: [SINKS, 'The buffer or the disk is full | The oldest lines are dropped'],
+  pinoDamage: [SINKS, 'They are skipped, with the later lines that cannot be found without them'],
+  pinoMaxAge: [SINKS, 'Lines that have waited for longer are skipped without a request.'],
+  pinoUnsteadySink: [
+    SINKS,
+    'So does a sink that starts to refuse everything while a refused backlog is being skipped.',
+  ],
+  pinoStalledFlush: [SINKS, 'If the buffer cannot be written (see below), it calls back without an error'],
 } as const satisfies Record<string, readonly [file: string, sentence: string]>
 
 export type ExceptionName = keyof typeof EXCEPTIONS

@@ -1,0 +1,118 @@
+// Which lines the transport skips, and what an exit sends. test/simulation/pino combines these situations.
+import { describe, expect, it } from 'vitest'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { range } from '../contract/fixture.js'
+import { type Received, startSink } from '../http/sink.js'
+import { numbersOf } from './app.js'
+import { openTransport, sortedNumbersOf, until } from './in-process.js'
+
+const refusing =
+  (isBad: (n: number) => boolean, status = 400) =>
+  ({ lines }: Received) =>
+    numbersOf(lines).some(isBad) ? status : 204
+
+describe('a refused line', () => {
+  it.each([400, 403, 413, 422])('keeps every line while the sink refuses everything with %i', async status => {
+    const sink = await startSink(() => status)
+    const transport = await openTransport({ url: sink.url })
+    await transport.log(1, 20)
+    await until(() => sink.requests.length > 40)
+
+    sink.answer = () => 204
+    await until(() => sink.stored.length === 20)
+    expect(sortedNumbersOf(sink.stored)).toEqual(range(1, 20))
+    expect(transport.hasReported('kept until the sink accepts another')).toBe(true)
+  })
+
+  it('skips only the lines that a firewall refuses', async () => {
+    const sink = await startSink(refusing(n => n % 10 === 5, 403))
+    const transport = await openTransport({ url: sink.url, exitTimeoutMs: 8000 })
+    await transport.log(1, 30)
+    await until(() => sink.stored.length === 27)
+    await transport.exit()
+
+    expect(sortedNumbersOf(sink.stored)).toEqual(range(1, 30).filter(n => n % 10 !== 5))
+    expect(transport.count('rejected lines skipped')).toBe(3)
+  })
+
+  it.each([400, 403])(
+    'gets past a backlog that the sink refuses with %i, at about one request a line',
+    async status => {
+      const sink = await startSink(refusing(n => n <= 100, status))
+      const transport = await openTransport({ url: sink.url, chunkMaxEntries: 10 })
+      await transport.log(1, 150)
+      await until(() => sink.stored.length === 50)
+
+      expect(sortedNumbersOf(sink.stored)).toEqual(range(101, 150))
+      expect(sink.requests.length).toBeLessThan(220)
+    },
+  )
+
+  it('finds the only line that the sink accepts', async () => {
+    const sink = await startSink(refusing(n => n !== 7))
+    await (await openTransport({ url: sink.url })).log(1, 10)
+    await until(() => sink.stored.length > 0)
+    expect(numbersOf(sink.stored)).toEqual([7])
+  })
+
+  it('gets past it behind a rate limit that refuses every other request', async () => {
+    const sink = await startSink()
+    sink.answer = request => (sink.requests.length % 2 === 0 ? 429 : refusing(n => n <= 3)(request))
+    await (await openTransport({ url: sink.url })).log(1, 8)
+    await until(() => sink.stored.length === 5)
+    expect(sortedNumbersOf(sink.stored)).toEqual(range(4, 8))
+  })
+
+  it('takes the evidence for an adopted buffer from the lines of its own', async () => {
+    const [fs, sink] = [new SimulatedFileSystem(), await startSink(refusing(n => n <= 4))]
+    const [first, second] = [await openTransport({ url: sink.url }, fs), await openTransport({ url: sink.url }, fs)]
+    await second.log(1, 4)
+    await Promise.all([first.exit(), second.exit()])
+
+    const transport = await openTransport({ url: sink.url, retry: { maxDelayMs: 10_000 } }, fs)
+    let n = 4
+    await until(() => transport.log(++n).then(() => transport.hasReported('rejected lines skipped')))
+  })
+
+  it('skips lines that are older than maxAgeMs without a request', async () => {
+    const sink = await startSink(refusing(n => n <= 50, 500))
+    const transport = await openTransport({ url: sink.url, maxAgeMs: 50, exitTimeoutMs: 8000 })
+    await transport.log(1, 50)
+    await transport.exit()
+    expect(transport.count('undelivered lines skipped')).toBe(50)
+  })
+})
+
+describe('an exit', () => {
+  it('ends the linger and the backoff', async () => {
+    const sink = await startSink(() => 503)
+    const options = { url: sink.url, lingerMs: 3_600_000, retry: { minDelayMs: 3_600_000 }, exitTimeoutMs: 8000 }
+    const transport = await openTransport(options)
+    await transport.log(1)
+    await until(() => sink.requests.length > 0)
+    await transport.log(2, 5)
+
+    sink.answer = () => 204
+    await transport.exit()
+    expect([numbersOf(sink.stored), transport.reports]).toEqual([range(1, 5), []])
+  })
+
+  it('says how many lines remain', async () => {
+    const sink = await startSink(() => undefined)
+    const transport = await openTransport({ url: sink.url, exitTimeoutMs: 20 })
+    await transport.log(1, 7)
+    await transport.exit()
+    expect(transport.reports).toEqual(['walrus-wal/pino: unsent lines remain in the buffer (7 lines)'])
+  })
+})
+
+it('prints one line without control characters, whoever wrote the error', async () => {
+  const sink = await startSink()
+  const check = () => {
+    throw new Error('one\r\ntwo\u001b[2J\u2028three\u202e\u0085', { cause: new Error('four\nfive') })
+  }
+  const transport = await openTransport({ url: sink.url, check })
+  await transport.log(1)
+  await until(() => transport.reports.length > 0)
+  expect(transport.reports[0]).toMatch(/^walrus-wal\/pino: cannot send, will retry: one two \[2J three[ -~]*$/)
+})
