@@ -188,6 +188,40 @@ export const CONTROLS: readonly Control[] = [
     alarm: 'safety:call-runs-twice',
   },
 
+  // ---- the pino transport
+  {
+    name: 'a refused line is skipped without a witness',
+    file: 'src/pino/refusals.ts',
+    from: 'if (index < this.#witness) return',
+    to: 'return',
+    scenario: 'pino-gateway-refuses-everything',
+    alarm: 'safety:line-lost-without-evidence',
+  },
+  {
+    name: 'an abandoned buffer is not adopted',
+    file: 'src/pino/spool.ts',
+    from: 'await this.#adopt(path)',
+    to: '',
+    scenario: 'pino-gateway-refuses-everything',
+    alarm: 'safety:line-lost-without-evidence',
+  },
+  {
+    name: 'an exit stores the oldest lines first until its time is up',
+    file: 'src/pino/line-queue.ts',
+    from: 'now + 3 * batchMs > this.#storeBy',
+    to: 'false',
+    scenario: 'pino-burst-on-slow-disk',
+    alarm: 'safety:newest-lines-dropped-at-exit',
+  },
+  {
+    name: 'each line that gets 403 needs six attempts',
+    file: 'src/pino/refusals.ts',
+    from: 'if (isForbidden(reason)) this.#forbiddenUpTo',
+    to: 'if (false) this.#forbiddenUpTo',
+    scenario: 'pino-firewall-refuses-old-lines',
+    alarm: 'liveness:new-lines-wait',
+  },
+
   // ---- errors
   {
     name: 'a failed call stops the run',

@@ -11,7 +11,7 @@ import { type Line, Process } from './process.js'
 const DIRECTORY = '/logs'
 /** The last process logs until no other line has been sent for this long. */
 const QUIET_MS = 90 * SECOND
-const MAX_RECOVERY_MS = 60 * MINUTE
+const MAX_RECOVERY_MS = 30 * MINUTE
 
 /** The pino transport, without pino and its worker thread. */
 export const pino: Application<Plan> = {
@@ -20,7 +20,7 @@ export const pino: Application<Plan> = {
   run: (scenario, run) => new World(scenario, run).play(),
   required: [
     ...['steps', 'kind', 'process', 'lines', 'ms', 'fault', 'freeBytes', 'what'],
-    ...['every', 'maxAgeMs', 'maxEntries', 'status', 'probability', 'intervalMs'],
+    ...['every', 'olderThanMs', 'maxEntries', 'status', 'probability', 'intervalMs'],
   ],
 }
 
@@ -178,9 +178,11 @@ class World {
     }
     const segment = this.#random.pick(...names.filter(name => name.endsWith('.wal')))
     if (segment === undefined) return
-    const path = `${buffer}/${segment}`
-    const position = this.#random.below(fileSystem.contents(path).findLastIndex(byte => byte !== 0) + 1)
-    if (what === 'bit') this.#disk.flipBit(path, position)
-    else this.#disk.breakSector(path, position, Infinity)
+    const place = {
+      path: `${buffer}/${segment}`,
+      bytesBeforeEnd: 1 + this.#random.below(this.#random.pick(500, 100_000)),
+    }
+    if (what === 'bit') this.#disk.flipBit(place)
+    else this.#disk.breakSector(place, Infinity)
   }
 }

@@ -24,10 +24,13 @@ const outages = (plan: Plan, kind: string) =>
 export function checkExit(run: Run, plan: Plan, lines: readonly Line[], exited: Process, tookMs: number): void {
   if (tookMs >= 9 * SECOND) run.alarm('liveness:pino-gives-up-at-exit', `${tookMs} ms`)
   const allowedMs = (plan.options?.exitTimeoutMs ?? SECOND) + 2 * SECOND
-  if (tookMs > allowedMs && count(plan, 'fill', 'damage') === 0) run.alarm('liveness:slow-exit', `${tookMs} ms`)
+  const isDiskFast = count(plan, 'fill', 'damage') === 0 && (plan.diskLatencyMs ?? 0) <= 5
+  if (tookMs > allowedMs && isDiskFast) run.alarm('liveness:slow-exit', `${tookMs} ms`)
 
   // A buffer that has failed can pass to another process, which then answers for it.
   if (count(plan, 'fill', 'damage') > 0) return
+  if (exited.hasReported(/dropped at exit/)) run.alarm('safety:newest-lines-dropped-at-exit')
+
   const unsent = lines.find(line => line.writer === exited && line.arrivals === 0)
   if (unsent !== undefined && !exited.hasReported(/remain|skipped|dropped/))
     run.alarm('health:silent-exit', `line ${unsent.id}`)

@@ -38,7 +38,7 @@ export function generatePlan(random: Random): Plan {
   const traits = random.some(
     0.2,
     { kind: 'poison', every: random.pick(7, 50) },
-    { kind: 'age', maxAgeMs: random.pick(MINUTE, 2 * MINUTE) },
+    { kind: 'age', olderThanMs: random.pick(MINUTE, 2 * MINUTE) },
     { kind: 'size', maxEntries: random.pick(5, 40), status: random.pick(413, 400) },
   )
 
@@ -69,7 +69,7 @@ export function generatePlan(random: Random): Plan {
 
   return {
     options,
-    diskLatencyMs: random.maybe(0.5, 0.2, 5),
+    diskLatencyMs: random.maybe(0.5, 0.2, 5, 5, 50),
     sinkLatencyMs: random.pick(1, 30, 300),
     forbids: random.maybe(0.25, true),
     traits,

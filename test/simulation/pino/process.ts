@@ -5,6 +5,7 @@ import { startTransport } from '../../../src/pino/transport.js'
 import { type Clock, systemClock } from '../../../src/util/clock.js'
 import { allows } from '../exceptions.js'
 import type { Run } from '../run.js'
+import { SECOND, clock as time } from '../time.js'
 import type { Item } from '../world/sink.js'
 
 /** A log line, and what has happened to it. */
@@ -23,6 +24,7 @@ export class Process {
   /** An ended process prints nothing and gets no more responses. */
   hasEnded = false
   #isKilled = false
+  readonly #run: Run
   readonly #stream: Promise<Writable>
 
   constructor(options: PinoTransportOptions, fileSystem: FileSystem, run: Run) {
@@ -35,6 +37,7 @@ export class Process {
       run.trace(options.url, line)
       this.reports.push(line)
     }
+    this.#run = run
     this.#stream = startTransport(options, { clock, fileSystem, print })
   }
 
@@ -45,7 +48,9 @@ export class Process {
   async log(lines: readonly Line[], padding: number): Promise<void> {
     const text = lines.map(({ id }) => `${JSON.stringify({ id, padding: 'x'.repeat(padding) })}\n`).join('')
     const stream = await this.#stream
+    const startedAt = time.now
     await new Promise(resolve => stream.write(text, resolve))
+    if (time.now - startedAt >= 9 * SECOND) this.#run.alarm('liveness:pino-gives-up-on-a-write')
 
     const isStalled = allows('pinoStalledFlush', this.hasReported(/cannot store lines/))
     for (const line of lines) line.isFlushed = !isStalled
