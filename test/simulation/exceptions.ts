@@ -16,7 +16,7 @@ export const EXCEPTIONS = {
   abortedCall: [CONSUMERS_GUIDE, 'is redelivered; `close()` waits up to 1 s for the handler'],
   droppedHint: [CONSUMERS, 'Without the hint, everything after `checkpointIndex` is delivered again'],
   corruptHintRange: [CONSUMERS, 'a corrupt entry in its range'],
-  crowdedHint: [CONSUMERS, 'It has for 600 keys or more, oldest first'],
+  hintWithoutTail: [CONSUMERS, "kept, unless that key's last entry was truncated or did not fit in the file."],
   unorderedTimestamps: [CONSUMERS, 'A restart in between gives it up again.'],
 
   // ---- entries may be missed
@@ -54,7 +54,6 @@ export const EXCEPTIONS = {
   timeoutTooShort: [CONSUMERS_GUIDE, 'then treats it as failed with `WAL_TIMEOUT`.'],
   wholeBatches: [CONSUMERS_GUIDE, 'is retried, skipped or dead-lettered as a whole.'],
   keyLimit: [CONSUMERS_GUIDE, 'Delivery pauses while 1,024 keys are unfinished'],
-  independentRetries: [CONSUMERS, 'each key advances by itself.'],
   retrySlots: [CONSUMERS, 'get at most half of the slots'],
   retryAfterPausesRun: [SINKS, 'With `concurrency`, the pause applies to every'],
 

@@ -73,7 +73,8 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   faultAt = 0
   /** When each entry was given up since the last successful call of this run. */
   rejectionsInRow: number[] = []
-  readonly totals = { sent: 0, delivered: 0, settled: 0 }
+  /** How many entries it has delivered, given up or reported as lost. */
+  settled = 0
 
   readonly #service: Service
   /** The calls of `forwardToHttp()` whose requests are on their way, by request body. */
@@ -203,9 +204,13 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
   #allowForLostHint(): void {
     const { ledger } = this
-    if (this.#service.damagedUntil > clock.now) ledger.allowRepeats('corruptHintRange')
-    const hasLostEntries = this.handle!.checkpointIndex + 1 < this.log.firstIndex
-    if (hasLostEntries && ledger.heads().length > 600) ledger.allowRepeats('crowdedHint')
+    const { damagedUntil, cutAt, model } = this.#service
+    if (damagedUntil > clock.now) ledger.allowRepeats('corruptHintRange')
+
+    const mayLackTails = cutAt >= this.runStartedAt || ledger.heads().length > 600
+    const hasDeletedHeads = this.handle!.checkpointIndex + 1 < this.log.firstIndex
+    if (mayLackTails && (hasDeletedHeads || model.messages.some(({ erasedAt }) => erasedAt !== undefined)))
+      ledger.allowRepeats('hintWithoutTail')
   }
 
   #beginRun(): void {
@@ -335,7 +340,6 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
     const { messages } = call
     if (call.life !== this.#service.life) return never()
     this.emit('request', call)
-    this.totals.sent += messages.length
     this.inFlight.add(call)
     const reply = await this.sink.request(messages, call.signal)
     if (call.life !== this.#service.life) return never()
@@ -346,7 +350,6 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
     if (reply.status !== 200) this.troubleAt = clock.now
     else if (messages.length > 0) {
       for (const message of messages) this.#settle(message, 'delivered', call.epoch)
-      this.totals.delivered += messages.length
       this.deliveredAt = clock.now
       this.rejectionsInRow = []
     }
@@ -372,7 +375,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
   #settle(message: Message, outcome: Outcome, epoch?: number): void {
     this.ledger.settle(message, outcome, epoch)
-    this.totals.settled++
+    this.settled++
     this.progressAt = clock.now
   }
 

@@ -51,9 +51,10 @@ function failsWhileStuck(consumer: Consumer): void {
 
   // While every call fails, entries that expire or are deleted are no progress, unless they were the last ones.
   let isFailing = false
+  const isCaughtUp = () => consumer.handle?.lagEntries === 0 || consumer.ledger.heads().length === 0
   function onRemoval(): void {
     if (!isFailing) idleAt = clock.now
-    else after(0, () => consumer.ledger.heads().length === 0 && (idleAt = clock.now))
+    else after(0, () => isCaughtUp() && (idleAt = clock.now))
   }
   consumer.on('run', () => (isFailing = false))
   consumer.on('reply', (_call, { status }) => (isFailing = status !== 200))

@@ -94,7 +94,7 @@ function neverStalls(consumer: Consumer): void {
 
 /** With a backlog, a consumer delivers at least a twentieth of what its sink would take. */
 function neverCrawls(service: Service, consumer: Consumer): void {
-  const { ledger, totals } = consumer
+  const { ledger } = consumer
   let window: { startedAt: number; settled: number; backlog: number; possible: number } | undefined
   onUnknownWork(consumer, () => (window = undefined))
 
@@ -102,11 +102,11 @@ function neverCrawls(service: Service, consumer: Consumer): void {
     const backlog = sample.deliverable.reduce((sum, message) => sum + ledger.laneOf(message).length, 0)
     if (!sample.mustProgress || backlog < 20) return void (window = undefined)
     if (window === undefined)
-      return void (window = { startedAt: clock.now, settled: totals.settled, backlog, possible: 0 })
+      return void (window = { startedAt: clock.now, settled: consumer.settled, backlog, possible: 0 })
 
     window.possible += SAMPLE_INTERVAL_MS * entriesPerMs(service, consumer)
     if (since(window.startedAt) < 4 * MINUTE + 2 * consumer.longestPauseMs) return
-    const settled = totals.settled - window.settled
+    const settled = consumer.settled - window.settled
     const detail = `settled ${settled} of ${Math.round(window.possible)} possible, ${describe(sample)}`
     if (settled > 0 && settled < Math.min(window.possible / 20, window.backlog))
       consumer.alarm(`liveness:crawl:${faultKinds(consumer)}`, detail)

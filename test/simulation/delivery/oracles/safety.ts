@@ -54,7 +54,9 @@ function deliversInOrder(service: Service, consumer: Consumer): void {
   consumer.on('request', ({ messages: [first], life }) => {
     if (first === undefined || first.truncatedAt !== undefined) return
 
-    const [next] = ledger.laneOf(first)
+    // Each lane reports its own losses, and one whose entries are all deleted no longer has a key.
+    const isAwaitingReport = ({ index }: Message) => consumer.isConcurrent && index! < consumer.log.firstIndex
+    const next = ledger.laneOf(first).find(message => ledger.owes(message) && !isAwaitingReport(message))
     // The event for an entry that was given up can follow the next call.
     const check = () => life === service.life && ledger.owes(next!)
     if (next !== undefined && next.index! < first.index!)
@@ -94,8 +96,8 @@ function givesUpOnlyWhatFails(service: Service, consumer: Consumer): void {
 
   consumer.on('giveUp', (message, error) => {
     if (allows('expiry', isExpiry(error))) return
-    const isUndecodable =
-      service.badDecoder.until > consumer.runStartedAt && message.id % service.badDecoder.every === 5
+    const isInBadBatch = wholeBatches === true || message.id % service.badDecoder.every === 5
+    const isUndecodable = error.code === 'WAL_INVALID_ENTRY' && isInBadBatch
     if (allows('undecodableEntry', isUndecodable)) return
     if (!failedAlone.has(message)) consumer.alarm('safety:given-up-untried', `entry ${message.index}`)
 

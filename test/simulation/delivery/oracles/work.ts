@@ -14,7 +14,9 @@ export function watchWork(service: Service): void {
 
   for (const consumer of service.consumers) {
     if (consumer.readsStatus) obeysRetryAfter(consumer)
-    if (consumer.readsStatus || consumer.plan.policy === 'retry') adaptsToLimits(consumer)
+    if (!consumer.readsStatus && consumer.plan.policy !== 'retry') continue
+    obeysBackoff(consumer)
+    adaptsToLimits(consumer)
   }
 }
 
@@ -36,39 +38,42 @@ function obeysRetryAfter(consumer: Consumer): void {
   })
 }
 
-/** A lasting limit of rate or size costs a bounded number of sends for each entry. */
-function adaptsToLimits(consumer: Consumer): void {
-  const { sink, totals } = consumer
-  let window = { ...totals, startedAt: 0, faults: sink.faults }
+/** An outage or a rate limit never gets the same entry again without a pause. */
+function obeysBackoff(consumer: Consumer): void {
+  const { minDelayMs = 100, jitter } = consumer.plan.retry ?? {}
+  if (jitter) return
+  const failedAt = new Map<Message | undefined, number>()
 
+  consumer.on('run', () => failedAt.clear())
+  consumer.on('reply', ({ messages, startedAt }, { status }) => {
+    if ((status === 429 || status === 503) && startedAt > consumer.runStartedAt) failedAt.set(messages[0], clock.now)
+  })
+  consumer.on('request', ({ messages: [first] }) => {
+    if (first !== undefined && since(failedAt.get(first) ?? -Infinity) < minDelayMs - 1)
+      consumer.alarm('work:backoff-ignored', `entry ${first.index}`)
+  })
+}
+
+/** A lasting size limit costs a bounded number of sends for each entry, also behind a rate limit. */
+function adaptsToLimits(consumer: Consumer): void {
+  const { sink } = consumer
+  const startWindow = () => ({ startedAt: clock.now, faults: sink.faults, settled: consumer.settled, sent: 0, passed: 0 })
+  let window = startWindow()
+
+  // What the rate limiter refuses is bounded by the backoff.
+  consumer.on('reply', ({ messages }, { status }) => {
+    if (status !== 429) window.sent += messages.length
+    if (status === 200) window.passed += messages.length
+  })
   consumer.on('sample', ({ isObstructed }) => {
     const isSteady = sink.hasOnly('rate', 'size') && sink.faults === window.faults && !isObstructed
     if (isSteady && since(window.startedAt) < 5 * MINUTE) return
 
-    const [sent, settled] = [totals.sent - window.sent, totals.settled - window.settled]
-    const isSilent = sink.faults.some(fault => fault.kind === 'rate' && !fault.sendsRetryAfter)
-    const keysCompete = allows(
-      'independentRetries',
-      consumer.isConcurrent && (consumer.plan.policy !== 'http' || isSilent),
-    )
-    if (
-      isSteady &&
-      !keysCompete &&
-      totals.delivered - window.delivered > 5 &&
-      sent > (15 + blindRetries(consumer)) * settled
-    )
-      consumer.alarm(`work:sends-per-entry:${faultKinds(consumer)}`, `sent ${sent} for ${settled}`)
-    window = { ...totals, startedAt: clock.now, faults: sink.faults }
+    const settled = consumer.settled - window.settled
+    if (isSteady && window.passed > 5 && window.sent > 15 * settled)
+      consumer.alarm(`work:sends-per-entry:${faultKinds(consumer)}`, `sent ${window.sent} for ${settled}`)
+    window = startWindow()
   })
-}
-
-/** Without Retry-After, a consumer can only try after each backoff whether the rate limiter lets it through. */
-function blindRetries({ sink, plan, readsStatus, maxDelayMs }: Consumer): number {
-  const meanDelayMs = plan.retry?.jitter ? maxDelayMs / 2 : maxDelayMs
-  const intervals = sink.faults.map(fault =>
-    fault.kind === 'rate' && !(readsStatus && fault.sendsRetryAfter) ? fault.intervalMs : 0,
-  )
-  return Math.max(0, ...intervals) / meanDelayMs
 }
 
 function dropsOnlyWhatAWriteNeeds(service: Service): void {
