@@ -222,6 +222,24 @@ export const CONTROLS: readonly Control[] = [
     alarm: 'liveness:new-lines-wait',
   },
 
+  // ---- snapshots
+  {
+    name: 'a stored state is not compared with the history of the log',
+    file: 'src/file-log/state-files.ts',
+    from: 'lossAt(position, store.epochs) === undefined',
+    to: 'true',
+    scenario: 'states-truncated-and-erased',
+    alarm: 'snapshots:wrong-state',
+  },
+  {
+    name: 'compact() leaves the stored states',
+    file: 'src/file-log/rewriting/compactor.ts',
+    from: 'await this.#host.states.erase(this.#signal)',
+    to: '',
+    scenario: 'states-truncated-and-erased',
+    alarm: 'snapshots:not-erased',
+  },
+
   // ---- errors
   {
     name: 'a failed call stops the run',
