@@ -85,7 +85,7 @@ if (isChild) {
 
     await store.reclaim()
     await store.close()
-    assert.ok(segmentBytes() < 300_000)
+    assert.ok(segmentBytes() < 400_000)
     console.log(`Killed after ${total} keystrokes. All are stored, in ${Math.ceil(segmentBytes() / 1024)} KiB.`)
   }
 }

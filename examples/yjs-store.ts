@@ -4,7 +4,7 @@ import * as Y from 'yjs'
 import { fold, reclaim } from './reclaim.js'
 
 /** A document is folded after this many updates, which keeps loading it fast. */
-const FOLD_AFTER = 200
+const FOLD_AFTER = 100
 
 function toDocument(updates: Entry<Buffer>[]): Y.Doc {
   const document = new Y.Doc()

@@ -1,7 +1,7 @@
 import { DatabaseSync } from 'node:sqlite'
 import { expect, it, onTestFinished } from 'vitest'
 import { type ReadableWal, readModel } from '../../src/index.js'
-import { walError } from '../helpers/waiting.js'
+import { until, walError } from '../helpers/waiting.js'
 import { openFollower, openWriter, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
@@ -28,7 +28,8 @@ it('continues a read model in the next writer, and refuses a follower and a repl
 
   const second = await openWriter(nats.nc, name)
   await second.append('c')
-  await expect(count(first)).rejects.toMatchObject({ code: 'WAL_FAILED' })
+  await until(() => first.status === 'failed')
+  await walError(count(first), 'WAL_FAILED')
   expect(await count(second)).toBe(3)
   expect(await counter()(second)).toBe(3)
 })
