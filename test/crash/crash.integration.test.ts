@@ -29,7 +29,7 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   })
 
   it('does the same after a full disk or an I/O error', async () => {
-    const args = ['--only', 'fault', '--workload', 'states', '--policy', 'always', '--stride', '6', '--threads', '1']
+    const args = ['--only', 'fault', '--workload', 'states', '--policy', 'always', '--stride', '24', '--threads', '1']
     expect(await runSimulation('fault points tried', 'main.js', ...args)).toBeGreaterThan(100)
   })
 

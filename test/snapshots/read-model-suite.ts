@@ -5,6 +5,7 @@ import { followWal, json, type ReadableWal, type ReadModelOptions, readModel, ty
 import { shareWal } from '../../src/shared/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
+import { CAN_SHARE } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { turns, walError } from '../helpers/waiting.js'
 
@@ -193,7 +194,7 @@ export function readModelSuite(connect: (path: string) => Database): void {
     expect(await sums(wal).current()).toBe(10)
   })
 
-  it('reads its own writes on a shared log and on a follower', async () => {
+  it.runIf(CAN_SHARE)('reads its own writes on a shared log and on a follower', async () => {
     const directory = join(root, 'log')
     const owner = track(await shareWal(directory, { encoding }))
     await fill(owner, 1)
