@@ -13,14 +13,14 @@ function generateStep(random: Random): Step {
   if (choice < 64) return { pauseMs, do: 'truncateAfter', count: random.below(150) }
   if (choice < 72)
     return { pauseMs, do: 'fillDisk', freeBytes: random.pick(0, 4096, 20_000), forMs: random.pick(50, 20 * SECOND) }
-  if (choice < 76) return { pauseMs, do: 'flipBit', position: random.below(300) }
+  if (choice < 76) return { pauseMs, do: 'flipBit', bytesBeforeEnd: 1 + random.below(150) }
   if (choice < 80) return { pauseMs, do: 'deploy' }
   return { pauseMs, do: random.pick('crash', 'crash', 'kill', 'restart') }
 }
 
 export const snapshots: Application<Plan> = {
   weight: 1,
-  required: ['steps', 'do', 'pauseMs', 'key', 'count', 'events', 'freeBytes', 'forMs', 'position'],
+  required: ['steps', 'do', 'pauseMs', 'key', 'count', 'events', 'freeBytes', 'forMs', 'bytesBeforeEnd'],
   generate: random => ({
     sync: random.pick('always', 'never'),
     diskLatencyMs: random.pick(0, 0.2, 3),

@@ -10,7 +10,7 @@ export type Step = { pauseMs: number } & (
   | { do: 'erase'; key: string }
   | { do: 'truncateAfter'; count: number }
   | { do: 'fillDisk'; freeBytes: number; forMs: number }
-  | { do: 'flipBit'; position: number }
+  | { do: 'flipBit'; bytesBeforeEnd: number }
   | { do: 'crash' | 'kill' | 'restart' | 'deploy' }
 )
 
@@ -99,7 +99,8 @@ export class Service {
       case 'fillDisk':
         return this.#disk.fill(step.freeBytes, clock.now + step.forMs)
       case 'flipBit':
-        for (const path of this.#files(STATES)) this.#disk.flipBit(path, step.position)
+        for (const path of this.#files(STATES))
+          if (fileSystem.contents(path).length > 0) this.#disk.flipBit({ path, bytesBeforeEnd: step.bytesBeforeEnd })
         return
       case 'deploy':
         return this.#restart(this.#release + 1)
