@@ -178,6 +178,8 @@ export class Service extends EventEmitter<ServiceEvents> {
   }
 
   async crash(how: 'crash' | 'kill', seed: number): Promise<void> {
+    // The events of this instant are still on their way to the model.
+    await sleep(0)
     const survivingIndex = how === 'crash' ? this.wal.durableIndex : this.wal.committedIndex
     this.isUp = false
     this.cutAt = clock.now

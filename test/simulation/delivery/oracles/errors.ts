@@ -54,19 +54,22 @@ function explainsRejection(service: Service, { name, startedAt, expected }: Oper
 }
 
 function explainsFailure(service: Service, { plan, runStartedAt, timeoutMs }: Consumer, error: WalError): boolean {
+  // An entry that becomes undecodable while it is retried runs out of attempts with the error of its last call.
+  const hasBadDecoder = allows('undecodableEntry', service.badDecoder.until > runStartedAt)
+  const stopsAtFailedCall = hasBadDecoder || allows('stopPolicy', plan.policy === 'stop')
   if (error instanceof SinkError || error instanceof HttpError)
-    return allows('stopPolicy', plan.policy === 'stop') || allows('failedOnLost', plan.onLost === 'sink')
+    return stopsAtFailedCall || allows('failedOnLost', plan.onLost === 'sink')
 
   switch (error.code) {
     case 'WAL_TIMEOUT':
-      return allows('stopPolicy', plan.policy === 'stop' && timeoutMs !== undefined)
+      return stopsAtFailedCall && timeoutMs !== undefined
     case 'WAL_TRUNCATED':
       return allows('missingEntries', error.lost === 'before' ? plan.onLost === undefined : service.cutAt >= 0)
     case 'WAL_IO':
     case 'WAL_CORRUPT':
       return allows('damagedEntry', service.damagedUntil > runStartedAt)
     case 'WAL_INVALID_ENTRY':
-      return allows('undecodableEntry', service.badDecoder.until > runStartedAt)
+      return hasBadDecoder
     case 'WAL_NO_SPACE': {
       const hasNoReserve = plan.isOnFollower || service.plan.wal.reserveBytes !== undefined
       const checkpointFails = allows('fullDisk', Boolean(hasNoReserve) && service.wasDiskFull(runStartedAt))

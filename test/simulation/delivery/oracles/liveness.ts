@@ -130,13 +130,16 @@ function entriesPerMs(service: Service, { plan, sink, isConcurrent }: Consumer):
 function noKeyWaitsBesideAFreeSlot(consumer: Consumer): void {
   const { plan, inFlight } = consumer
   const slots = plan.options.concurrency!
-  const triedAt = new Map<Message, number>()
+  /** By key, because a backoff continues with the next entry if the failed one expires or is removed. */
+  const failedAt = new Map<string | number, number>()
   let waitingSince = new Map<Message, number>()
   let throttledUntil = 0
 
   onUnknownWork(consumer, () => waitingSince.clear())
-  consumer.on('reply', ({ messages }, { retryAfterMs = 0 }) => {
-    triedAt.set(messages[0]!, clock.now)
+  consumer.on('reply', ({ messages }, { status, retryAfterMs = 0 }) => {
+    const { key, id } = messages[0]!
+    if (status === 200) failedAt.delete(key ?? id)
+    else failedAt.set(key ?? id, clock.now)
     if (allows('retryAfterPausesRun', plan.policy === 'http'))
       throttledUntil = Math.max(throttledUntil, retryAfterMs && clock.now + Math.max(retryAfterMs, consumer.maxDelayMs))
   })
@@ -150,12 +153,13 @@ function noKeyWaitsBesideAFreeSlot(consumer: Consumer): void {
 
     const running = new Set([...inFlight].map(({ messages }) => messages[0]))
     for (const message of sample.deliverable) {
-      const isRetry = triedAt.has(message)
+      const lastFailedAt = failedAt.get(message.key ?? message.id)
+      const isRetry = lastFailedAt !== undefined
       const hasSlot = inFlight.size < slots && !allows('retrySlots', isRetry && inFlight.size >= slots >> 1)
       if (!hasSlot || running.has(message)) continue
 
       waitingSince.set(message, previous.get(message) ?? clock.now)
-      const waitedMs = since(waitingSince.get(message)!, triedAt.get(message) ?? 0, throttledUntil)
+      const waitedMs = since(waitingSince.get(message)!, lastFailedAt ?? 0, throttledUntil)
       if (waitedMs > 40 * SECOND + (isRetry ? consumer.longestPauseMs : 0))
         consumer.alarm('liveness:key-waits-beside-free-slot', `entry ${message.index}, ${describe(sample)}`)
     }

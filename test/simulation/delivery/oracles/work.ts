@@ -57,20 +57,21 @@ function obeysBackoff(consumer: Consumer): void {
 /** A lasting size limit costs a bounded number of sends for each entry, also behind a rate limit. */
 function adaptsToLimits(consumer: Consumer): void {
   const { sink } = consumer
-  const startWindow = () => ({ startedAt: clock.now, faults: sink.faults, settled: consumer.settled, sent: 0, passed: 0 })
+  const startWindow = () => ({ startedAt: clock.now, faults: sink.faults, settled: consumer.settled, sent: 0, largest: 0 })
   let window = startWindow()
 
   // What the rate limiter refuses is bounded by the backoff.
   consumer.on('reply', ({ messages }, { status }) => {
     if (status !== 429) window.sent += messages.length
-    if (status === 200) window.passed += messages.length
+    window.largest = Math.max(window.largest, messages.length)
   })
   consumer.on('sample', ({ isObstructed }) => {
     const isSteady = sink.hasOnly('rate', 'size') && sink.faults === window.faults && !isObstructed
     if (isSteady && since(window.startedAt) < 5 * MINUTE) return
 
     const settled = consumer.settled - window.settled
-    if (isSteady && window.passed > 5 && window.sent > 15 * settled)
+    // Finding the limit repeats the first chunk a few times.
+    if (isSteady && settled > 5 && window.sent > 15 * settled + 5 * window.largest)
       consumer.alarm(`work:sends-per-entry:${faultKinds(consumer)}`, `sent ${window.sent} for ${settled}`)
     window = startWindow()
   })
