@@ -39,7 +39,18 @@ export const EXCEPTIONS = {
   failedOnLost: [TYPES, 'and otherwise the run rejects.'],
   storageError: [CONSUMERS, 'can be retried, but stop the run instead of causing a skip or a dead letter.'],
   undecodableEntry: [CONSUMERS, 'The policy applies to that entry without a handler call'],
-  missingKeyTable: ['docs/reference/durability.md', 'A sealed segment is scanned too if a crash or a full disk has left it without a table.'],
+  missingKeyTable: [
+    'docs/reference/durability.md',
+    'A sealed segment is scanned too if a crash or a full disk has left it without a table.',
+  ],
+  lostProducers: [
+    'docs/reference/durability.md',
+    'The next segment records the loss, so those calls and `health()` fail until',
+  ],
+  damagedHeader: [
+    'docs/reference/durability.md',
+    'the first 16 KiB and the block table at the end of the file count as its header.',
+  ],
   damagedEntry: [
     'docs/reference/durability.md',
     'A forward read delivers the entries up to the damaged commit, and then fails.',
@@ -54,6 +65,7 @@ export const EXCEPTIONS = {
   timeoutTooShort: [CONSUMERS_GUIDE, 'then treats it as failed with `WAL_TIMEOUT`.'],
   wholeBatches: [CONSUMERS_GUIDE, 'is retried, skipped or dead-lettered as a whole.'],
   keyLimit: [CONSUMERS_GUIDE, 'Delivery pauses while 1,024 keys are unfinished'],
+  expiredAtSink: [CONSUMERS, 'By default, a failure stops the run and nothing expires.'],
   retrySlots: [CONSUMERS, 'get at most half of the slots'],
   retryAfterPausesRun: [SINKS, 'With `concurrency`, the pause applies to every'],
 

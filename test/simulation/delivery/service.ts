@@ -39,6 +39,8 @@ interface ServiceEvents {
   close: []
   rejection: [operation: Operation, error: WalError]
   drop: [drop: DropInfo]
+  /** The function of a command is called. `attempt` counts from 1. */
+  command: [attempt: number]
   /** Every ten seconds while the log is open. */
   sample: [health: HealthReport]
   /** The world has healed, and the consumers have had time to deliver everything. */
@@ -75,7 +77,7 @@ export class Service extends EventEmitter<ServiceEvents> {
   burstAt = -Infinity
   /** How often the operator's steps had a reason to read the whole log. */
   fullReads = 1
-  readonly damages: { lastIndex: number; until: number }[] = []
+  readonly damages: { lastIndex: number; until: number; isCompressed: boolean }[] = []
   badDecoder = { every: 1, until: -Infinity }
   #lifecycle: Promise<unknown> = Promise.resolve()
   #isInspecting = false
@@ -99,6 +101,11 @@ export class Service extends EventEmitter<ServiceEvents> {
 
   get damagedUntil(): number {
     return Math.max(-Infinity, ...this.damages.map(({ until }) => until))
+  }
+
+  /** Whether a problem is the lasting result of a truncation or a recovery that met a damaged segment. */
+  hasLostProducers(problem: string): boolean {
+    return this.damages.length > 0 && this.cutAt >= 0 && /producer sequences/i.test(problem)
   }
 
   isUndecodable({ id }: Pick<Message, 'id'>): boolean {

@@ -48,7 +48,7 @@ export function stepsOf(service: Service): Steps {
     const segment = sealed[Math.floor(fraction * sealed.length)]
     if (segment === undefined) return undefined
     service.run.trace('damage between', segment.firstIndex, 'and', segment.lastIndex)
-    service.damages.push({ lastIndex: segment.lastIndex, until })
+    service.damages.push({ lastIndex: segment.lastIndex, until, isCompressed: disk.isCompressed(segment.path!) })
     // A log with a damaged segment header does not open at all.
     const entryBytes = 40 * (segment.lastIndex - segment.firstIndex + 1)
     return { path: segment.path!, bytesBeforeEnd: Math.min(entryBytes, Math.floor(segment.bytes * 0.3)) }

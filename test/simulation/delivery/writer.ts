@@ -48,7 +48,9 @@ async function append(service: Service, plan: Write, messages: Message[], otherK
     case 'batch':
       return (await wal.appendEntries(messages.map(({ data, key }) => ({ data, key })))).firstIndex
     case 'command': {
+      let attempts = 0
       const { lastIndex } = await command(wal, async context => {
+        service.emit('command', ++attempts)
         await context.load(counters, key!)
         if (plan.thinkMs !== undefined) {
           await sleep(plan.thinkMs)

@@ -46,6 +46,10 @@ export class Disk {
     })
   }
 
+  isCompressed(path: string): boolean {
+    return this.#contents(path)?.subarray(0, 2).toString('hex') === '1f8b'
+  }
+
   /** Reads of this sector fail with EIO. */
   breakSector(place: Place, until: number): void {
     const contents = this.#contents(place.path)

@@ -20,8 +20,12 @@ export function watchErrors(service: Service): void {
   }
 }
 
-function explainsRejection(service: Service, { name, startedAt, expected }: Operation, { code }: WalError): boolean {
-  if (expected.includes(code)) return true
+function explainsRejection(
+  service: Service,
+  { name, startedAt, expected }: Operation,
+  { code, message }: WalError,
+): boolean {
+  if (expected.includes(code) || allows('lostProducers', service.hasLostProducers(message))) return true
   const { retention, reserveBytes } = service.plan.wal
   const wasCut = service.cutAt >= startedAt
 
@@ -38,7 +42,12 @@ function explainsRejection(service: Service, { name, startedAt, expected }: Oper
     case 'WAL_CORRUPT': {
       if (service.damagedUntil <= startedAt) return false
       if (name === 'append') return allows('missingKeyTable', service.cutAt >= 0 || service.disk.fullUntil >= 0)
-      return allows('damagedEntry', name !== 'open' && name !== 'close')
+      if (name === 'open')
+        return allows(
+          'damagedHeader',
+          service.damages.some(({ isCompressed }) => isCompressed),
+        )
+      return allows('damagedEntry', name !== 'close')
     }
     case 'WAL_INVALID_ENTRY':
       return allows('undecodableEntry', name === 'command' && service.badDecoder.until > startedAt)

@@ -14,8 +14,10 @@ export function watchHealth(service: Service): void {
   service.on('sample', ({ ok }) => {
     if (ok && service.wal.status !== 'open') service.run.alarm(`health:passes-while-${service.wal.status}`)
   })
-  service.on('rest', ({ ok, reasons: [reason] }) => {
-    if (!ok) service.run.alarm(`health:fails-after-healing:${withoutValues(reason).slice(0, 32)}`, reason)
+  service.on('rest', ({ reasons }) => {
+    const reason = reasons.find(text => !allows('lostProducers', service.hasLostProducers(text)))
+    if (reason !== undefined)
+      service.run.alarm(`health:fails-after-healing:${withoutValues(reason).slice(0, 32)}`, reason)
   })
 
   for (const consumer of service.consumers) {

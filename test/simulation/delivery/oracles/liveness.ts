@@ -18,6 +18,7 @@ export function watchLiveness(service: Service): void {
     neverCrawls(service, consumer)
     drains(service, consumer)
     catchesUp(service, consumer)
+    if (consumer.readsStatus) overtakesAnAgeLimit(consumer)
     if (consumer.isConcurrent) noKeyWaitsBesideAFreeSlot(consumer)
   }
 }
@@ -124,6 +125,24 @@ function entriesPerMs(service: Service, { plan, sink, isConcurrent }: Consumer):
   for (const fault of sink.faults) if (fault.kind === 'slow') requestMs += fault.msPerEntry * entries
   for (const fault of sink.faults) if (fault.kind === 'rate') requestMs = Math.max(requestMs, fault.intervalMs)
   return entries / requestMs
+}
+
+/** After an outage, a sink that refuses old entries must not keep the consumer among those for ever. */
+function overtakesAnAgeLimit(consumer: Consumer): void {
+  const { sink, plan } = consumer
+  let window = { startedAt: 0, lagEntries: 0 }
+
+  consumer.on('sample', sample => {
+    const { maxAgeMs = Infinity } = plan.options
+    const sendsOldEntries = sink.faults.some(fault => fault.kind === 'age' && fault.olderThanMs < maxAgeMs)
+    const mustCatchUp = sink.hasOnly('age') && !allows('expiredAtSink', sendsOldEntries) && !sample.isObstructed
+    const lagEntries = sample.info?.lagEntries ?? 0
+
+    if (!mustCatchUp || consumer.handle === undefined || consumer.deliveredAt > window.startedAt)
+      window = { startedAt: clock.now, lagEntries }
+    else if (since(window.startedAt) > 5 * MINUTE && lagEntries >= Math.max(20, window.lagEntries))
+      consumer.alarm('liveness:never-catches-up', describe(sample))
+  })
 }
 
 /** A key whose entry the sink would accept gets a call, whatever the other keys do. */

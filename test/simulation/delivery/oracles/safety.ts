@@ -115,7 +115,8 @@ function expiresExactlyTheOldEntries(consumer: Consumer): void {
     const expired = entries.filter(({ timestamp }) => Date.now() - timestamp > maxAgeMs + 1)
     // A batch expires with its newest entry.
     const mayBeMixed = allows('wholeBatches', wholeBatches === true && expired.length < entries.length)
-    if (expired.length > 0 && !mayBeMixed) consumer.alarm('safety:expired-entry-delivered', `entry ${expired[0]!.index}`)
+    if (expired.length > 0 && !mayBeMixed)
+      consumer.alarm('safety:expired-entry-delivered', `entry ${expired[0]!.index}`)
   })
   consumer.on('giveUp', ({ index, timestamp, createdAt }, error) => {
     // The wall clock can step between the creation of a message and its append.

@@ -9,6 +9,7 @@ import { faultKinds } from './liveness.js'
 export function watchWork(service: Service): void {
   dropsOnlyWhatAWriteNeeds(service)
   readsInProportion(service)
+  commandsDoNotStarve(service)
   restsWhenIdle(service)
   releasesEverything(service)
 
@@ -57,7 +58,13 @@ function obeysBackoff(consumer: Consumer): void {
 /** A lasting size limit costs a bounded number of sends for each entry, also behind a rate limit. */
 function adaptsToLimits(consumer: Consumer): void {
   const { sink } = consumer
-  const startWindow = () => ({ startedAt: clock.now, faults: sink.faults, settled: consumer.settled, sent: 0, largest: 0 })
+  const startWindow = () => ({
+    startedAt: clock.now,
+    faults: sink.faults,
+    settled: consumer.settled,
+    sent: 0,
+    largest: 0,
+  })
   let window = startWindow()
 
   // What the rate limiter refuses is bounded by the backoff.
@@ -101,6 +108,14 @@ function readsInProportion(service: Service): void {
     if (disk.segmentBytesRead > 8 * neededBytes)
       service.run.alarm('work:read-amplification', `read ${disk.segmentBytesRead} bytes for ${model.bytes} appended`)
   })
+}
+
+/** Commands take turns, so only a plain append can make one run again and again. */
+function commandsDoNotStarve(service: Service): void {
+  const { steps, consumers } = service.plan
+  if (consumers.some(({ appends }) => appends) || steps.some(step => step.do === 'write' && step.via !== 'command'))
+    return
+  service.on('command', attempt => attempt > 30 && service.run.alarm('work:command-attempts'))
 }
 
 function restsWhenIdle(service: Service): void {
