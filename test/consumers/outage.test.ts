@@ -122,6 +122,15 @@ describe('maxAgeMs', () => {
     expect([health(wal).reasons, wal.consumers()[0]!.retryingKeys]).toEqual([[], undefined])
   })
 
+  it('ends the retries of a run that lingers once nothing is left', async () => {
+    const { wal, run, append, pass } = await setup()
+    await append(0)
+    run({ maxAgeMs: 50, lingerMs: 5000 })
+    await pass(0)
+    await pass(51)
+    expect(wal.consumers()).toMatchObject([{ state: 'running', checkpointIndex: 1 }])
+  })
+
   it('gives up a backlog while calls that hang have every slot for retries', async () => {
     const { wal, sink, skipped, run, append, pass } = await setup()
     await wal.append('event', { key: 'hangs' })
