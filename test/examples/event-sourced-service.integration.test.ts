@@ -258,3 +258,26 @@ it('checks and deduplicates commands, and erases a customer from every worker an
   expect([await register(6, 'lovelace@example.com'), await status('PUT', '/customer-6/seat-a')]).toEqual([200, 200])
   expect(errors()).not.toContain('failed')
 }, 300_000)
+
+it('answers a refused call with 503 and Retry-After, and does not log it', async () => {
+  const cwd = tempDirectory('overloaded')
+  onTestFinished(() => rmSync(cwd, { recursive: true }))
+  // The first call takes the only place, and never returns.
+  const script = join(dirname(scripts['node:http']), 'overloaded.js')
+  const program = `
+    import { shareWal } from 'walrus-wal/shared'
+    import { listen } from './seats-server.js'
+    const serve = () => ({ seats: () => new Promise(() => {}) })
+    const wal = await shareWal('log', { serve, maxRunningCalls: 1, timeoutMs: 3000 })
+    listen(wal, wal)
+    wal.call('seats').catch(() => {})
+    const response = await fetch('http://127.0.0.1:' + process.env.PORT + '/seats')
+    console.log(response.status, response.headers.get('retry-after'), await response.text())
+    process.exit()`
+  writeFileSync(script, program)
+
+  const env = { PORT: String(await freePort()), EMAIL_SECRET: 'for this test' }
+  const { stdout, stderr } = await promisify(execFile)(process.execPath, [script], { cwd, env })
+  expect(stdout).toBe('503 1 {"error":"WAL_OVERLOADED"}\n')
+  expect(stderr).not.toContain('Nothing was run')
+})
