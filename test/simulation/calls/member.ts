@@ -8,7 +8,7 @@ import { clock, MINUTE, never, sleep } from '../time.js'
 import { type Machine, Process } from '../world/processes.js'
 import type { Event, History } from './history.js'
 
-export const DIRECTORY = '/service'
+const DIRECTORY = '/service'
 export const TRIGGER_KEY = 'trigger'
 const BUSY_KEY = 'busy'
 
