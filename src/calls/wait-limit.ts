@@ -40,7 +40,8 @@ export class WaitLimit implements CommandWaitLimit {
 
   #advance(): void {
     const now = systemClock.monotonic()
-    const maxStepMs = (2 * this.limitMs) / READINGS_PER_LIMIT
+    // A smaller share would let the commands of an owner that is short of CPU outlive their callers.
+    const maxStepMs = this.limitMs / 2
     if (!this.#isLogBlocked()) this.#elapsedMs += Math.min(now - this.#readAt, maxStepMs)
     this.#readAt = now
   }
