@@ -51,6 +51,7 @@ export const EXCEPTIONS = {
     'docs/reference/durability.md',
     'the first 16 KiB and the block table at the end of the file count as its header.',
   ],
+  truncationIntoDamage: ['docs/reference/durability.md', 'into the damaged segment can fail the log with `WAL_FAILED`.'],
   damagedEntry: [
     'docs/reference/durability.md',
     'A forward read delivers the entries up to the damaged commit, and then fails.',
@@ -66,6 +67,7 @@ export const EXCEPTIONS = {
   wholeBatches: [CONSUMERS_GUIDE, 'is retried, skipped or dead-lettered as a whole.'],
   keyLimit: [CONSUMERS_GUIDE, 'Delivery pauses while 1,024 keys are unfinished'],
   expiredAtSink: [CONSUMERS, 'By default, a failure stops the run and nothing expires.'],
+  seekWaitsForCalls: [CONSUMERS, 'After `seek()`, no call starts until the calls in flight have settled'],
   retrySlots: [CONSUMERS, 'get at most half of the slots'],
   retryAfterPausesRun: [SINKS, 'With `concurrency`, the pause applies to every'],
 

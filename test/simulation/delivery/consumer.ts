@@ -73,6 +73,8 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   faultAt = 0
   /** When each entry was given up since the last successful call of this run. */
   rejectionsInRow: number[] = []
+  /** The first entries of the calls that have failed since then. One that is removed counts without being given up. */
+  readonly refusedInRow = new Set<Message | undefined>()
   /** How many entries it has delivered, given up or reported as lost. */
   settled = 0
 
@@ -189,7 +191,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
     }
 
     while (this.handle === handle) {
-      this.rejectionsInRow = []
+      this.#resetRejections()
       if (this.isConcurrent) this.#allowForLostHint()
       this.#beginRun()
       try {
@@ -211,6 +213,11 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
     const hasDeletedHeads = this.handle!.checkpointIndex + 1 < this.log.firstIndex
     if (mayLackTails && (hasDeletedHeads || model.messages.some(({ erasedAt }) => erasedAt !== undefined)))
       ledger.allowRepeats('hintWithoutTail')
+  }
+
+  #resetRejections(): void {
+    this.rejectionsInRow = []
+    this.refusedInRow.clear()
   }
 
   #beginRun(): void {
@@ -347,11 +354,13 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
     this.#trace('sent', messages.length, 'from', messages[0]?.index, messages[0]?.key, '->', reply.status)
     this.emit('reply', call, reply)
-    if (reply.status !== 200) this.troubleAt = clock.now
-    else if (messages.length > 0) {
+    if (reply.status !== 200) {
+      this.troubleAt = clock.now
+      this.refusedInRow.add(messages[0])
+    } else if (messages.length > 0) {
       for (const message of messages) this.#settle(message, 'delivered', call.epoch)
       this.deliveredAt = clock.now
-      this.rejectionsInRow = []
+      this.#resetRejections()
     }
     return reply
   }

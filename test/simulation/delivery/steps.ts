@@ -136,6 +136,11 @@ export function stepsOf(service: Service): Steps {
         const expected = ['WAL_INDEX_OUT_OF_RANGE']
         if (await service.attempt('truncateAfter', () => wal.truncateAfter(index), expected)) model.truncateAfter(index)
         service.cutAt = clock.now
+        if (wal.status !== 'failed') return
+
+        for (const { ledger } of consumers) ledger.allowRepeats('failedCheckpoint')
+        await service.stop({ drains: false })
+        await service.start()
       }),
 
     backup: whileUp(backup),

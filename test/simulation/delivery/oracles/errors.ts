@@ -54,6 +54,8 @@ function explainsRejection(
     case 'WAL_TRUNCATED':
       // A command cannot load a key whose first entries retention has deleted.
       return wasCut || name === 'command' || (name === 'backup' && service.truncatedBefore > 0)
+    case 'WAL_FAILED':
+      return allows('truncationIntoDamage', wasCut && service.damagedUntil > startedAt)
     case 'WAL_BACKPRESSURE':
     case 'WAL_INDEX_OUT_OF_RANGE':
       return wasCut
@@ -84,6 +86,8 @@ function explainsFailure(service: Service, { plan, runStartedAt, timeoutMs }: Co
       const checkpointFails = allows('fullDisk', Boolean(hasNoReserve) && service.wasDiskFull(runStartedAt))
       return checkpointFails || allows('storageError', plan.appends === true)
     }
+    case 'WAL_FAILED':
+      return allows('truncationIntoDamage', service.cutAt >= runStartedAt && service.damagedUntil > runStartedAt)
     case 'WAL_BACKPRESSURE':
       return plan.appends === true && service.cutAt >= runStartedAt
     default:

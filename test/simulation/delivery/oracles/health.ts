@@ -33,6 +33,9 @@ export function watchHealth(service: Service): void {
 /** "Consumer c0 is retrying: ..." becomes "retrying". */
 const kindOf = (complaint: string) => complaint.split(/[ :]/)[3]
 
+const mayBeAtRejectionLimit = ({ rejectionsInRow, refusedInRow }: Consumer) =>
+  rejectionsInRow.length > 0 && Math.max(rejectionsInRow.length, refusedInRow.size) >= MAX_REJECTIONS_IN_ROW
+
 const isAheadOfLog = ({ handle, log }: Consumer) => handle !== undefined && handle.checkpointIndex > log.committedIndex
 
 /** A restore has removed entries that the consumer has processed. */
@@ -93,7 +96,7 @@ function reportsOnlyCurrentRetries(consumer: Consumer): void {
   consumer.on('sample', sample => {
     const { info, owed } = sample
     if (info === undefined || !info.active || info.lagEntries > 0 || owed.length > 0) return
-    if (allows('rejectionLimit', consumer.rejectionsInRow.length >= MAX_REJECTIONS_IN_ROW)) return
+    if (allows('rejectionLimit', mayBeAtRejectionLimit(consumer))) return
     if (consumer.inFlight.size === 0 && (info.state === 'retrying' || info.retryingKeys !== undefined))
       consumer.alarm('health:retry-is-stale', describe(sample))
   })
@@ -104,7 +107,7 @@ function passesWhileWell(consumer: Consumer): void {
     const [complaint] = sample.complaints
     if (complaint === undefined || consumer.handle === undefined) return
     if (allows('aheadOfFollower', isAheadOfLog(consumer))) return
-    if (allows('rejectionLimit', consumer.rejectionsInRow.length >= MAX_REJECTIONS_IN_ROW)) return
+    if (allows('rejectionLimit', mayBeAtRejectionLimit(consumer))) return
 
     const isWorking = sample.owed.length === 0 || since(consumer.progressAt) < SAMPLE_INTERVAL_MS
     const calmMs = since(consumer.troubleAt, consumer.faultAt, consumer.runStartedAt)

@@ -170,6 +170,9 @@ function noKeyWaitsBesideAFreeSlot(consumer: Consumer): void {
     if (consumer.handle === undefined || info?.state === 'stopped' || sample.isObstructed) return
     if (allows('keyLimit', info?.pausedBy !== undefined) || allows('stopPolicy', plan.policy === 'stop')) return
 
+    const hasEarlierCall = [...inFlight].some(({ startedAt }) => startedAt <= consumer.runStartedAt)
+    if (allows('seekWaitsForCalls', hasEarlierCall)) return
+
     const running = new Set([...inFlight].map(({ messages }) => messages[0]))
     for (const message of sample.deliverable) {
       const lastFailedAt = failedAt.get(message.key ?? message.id)
