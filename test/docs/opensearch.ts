@@ -48,6 +48,6 @@ export async function startOpenSearch() {
     if (!response.ok) throw new Error(`${method} ${path}: ${await response.text()}`)
     return response.json()
   }
-  await vi.waitFor(() => request('GET', '/_cluster/health?wait_for_status=yellow'), { timeout: 240_000, interval: 500 })
+  await vi.waitFor(() => request('GET', '/_cluster/health?wait_for_status=yellow'), { timeout: 360_000, interval: 500 })
   return { url, request }
 }

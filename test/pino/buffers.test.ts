@@ -18,6 +18,18 @@ async function leaveBacklog() {
   return { fs, sink: await startSink() }
 }
 
+it('stores lines of any characters in a small buffer, wherever the writes cut them', async () => {
+  const sink = await startSink()
+  const transport = await openTransport({ url: sink.url, maxBytes: 65_536, exitTimeoutMs: 8000 })
+  const wide = Array<string>(12).fill('€'.repeat(1000))
+  const bytes = Buffer.from('aé\n')
+  for (const chunk of [bytes.subarray(0, 2), bytes.subarray(2), 'b\ud83c\n', `${wide.join('\n')}\n`, 'no end'])
+    await new Promise(resolve => transport.stream.write(chunk, resolve))
+
+  await transport.exit()
+  expect(sink.stored).toEqual(['aé', 'b\ufffd', ...wide, 'no end'])
+})
+
 describe('several processes', () => {
   it('take the first free buffer, and send what others have left to the current url', async () => {
     const [fs, down] = [new SimulatedFileSystem(), await startSink(() => 503)]

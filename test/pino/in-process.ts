@@ -24,6 +24,7 @@ export async function openTransport(
   const stream = await startTransport({ ...defaults, ...options }, host)
 
   const transport = {
+    stream,
     reports,
     hasReported: (text: string) => reports.some(report => report.includes(text)),
     count: (problem: string) => countIn(reports.join('\n'), problem),

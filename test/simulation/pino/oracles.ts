@@ -5,7 +5,7 @@ import { SECOND } from '../time.js'
 import type { Plan, Step } from './plan.js'
 import type { Line, Process } from './process.js'
 
-export interface History {
+interface History {
   plan: Plan
   lines: readonly Line[]
   processes: readonly Process[]
