@@ -1,5 +1,6 @@
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { NatsConnection } from '@nats-io/nats-core'
+import { jetstreamManager } from '@nats-io/jetstream'
+import type { Msg, NatsConnection } from '@nats-io/nats-core'
 import { expect, it, onTestFinished } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
 import type { JetStreamWalOptions } from '../../src/jetstream/index.js'
@@ -148,4 +149,25 @@ it('stops waiting after lockTimeoutMs or on abort, and leaves the writer alone',
   expect(await rejection(standby.opening)).toMatchObject({ name: 'AbortError' })
   await walError(openWriter(nats.nc, name, { lockTimeoutMs: 100 }), 'WAL_INVALID_OPTION')
   expect(await old.append('a')).toBe(1)
+})
+
+it('tells a writer from a JetStream stream that records the liveness checks', async () => {
+  const name = uniqueName()
+  const crashing = await nats.server.connect()
+  const old = await openWriter(crashing, name)
+  const { streams } = await jetstreamManager(nats.nc)
+  const subject = (await streams.info(`WAL_${name}`)).config.subjects[0]!.replace('.log', '.writer')
+  await streams.add({ name: `AUDIT_${name}`, subjects: [subject] })
+
+  // Only the acknowledgment is in time for a request that takes one answer.
+  const acknowledgment = { string: () => '{"stream":"AUDIT","seq":1}' } as Msg
+  const slowWriter = intercept(nats.nc, async (to, send) => (to === subject ? acknowledgment : send()))
+  const patient = startStandby(name, { reconnectGraceMs: 1 }, slowWriter)
+  await patient.checked(3)
+  expect([patient.wal, old.status]).toEqual([undefined, 'open'])
+  patient.abort()
+
+  await crashing.close()
+  const wal = await startStandby(name, { reconnectGraceMs: 1, requestTimeoutMs: 500 }).opening
+  expect(await wal.append('a')).toBe(1)
 })
