@@ -9,6 +9,7 @@
  */
 import type { MsgRequest, StoredMsg } from '@nats-io/jetstream'
 import type { Logger } from '../core/types.js'
+import { isInvalidHeader } from './errors.js'
 import { resemblesFrame } from './frame.js'
 import type { Subjects } from './settings.js'
 
@@ -23,8 +24,14 @@ interface Stream {
  * Whether no writer can have sent the message. A damaged frame must never count, or its entries would be dropped
  * silently. LogStream.publish() sets one of these headers on every message, so they identify a frame whatever its bytes.
  */
-export function isStray({ data, header }: StoredMsg): boolean {
-  return !resemblesFrame(data) && !header.has('Nats-Expected-Last-Sequence') && !header.has('Nats-Batch-Id')
+export function isStray(message: StoredMsg): boolean {
+  if (resemblesFrame(message.data)) return false
+  try {
+    return !message.header.has('Nats-Expected-Last-Sequence') && !message.header.has('Nats-Batch-Id')
+  } catch (error) {
+    if (isInvalidHeader(error)) return true
+    throw error
+  }
 }
 
 /** Passes over stray messages, and reports them. */

@@ -2,7 +2,7 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
-import type { NatsConnection } from '@nats-io/nats-core'
+import { MsgHdrsImpl, type NatsConnection } from '@nats-io/nats-core'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../src/core/types.js'
@@ -168,6 +168,22 @@ describe.each(['log', 'ctl'])('a stray message on the subject %s', kind => {
     expect(await wal.append('b')).toBe(2)
     expect(await storedData(nats.nc, name)).toEqual(['a', 'b'])
   })
+})
+
+it('passes over a stray message with a header name that the NATS client rejects', async () => {
+  const { name } = await fixture()
+  const wal = await openWriter(nats.nc, name)
+  await wal.append('a')
+  // Other clients do not validate names.
+  const fields = new MsgHdrsImpl()
+  fields.headers.set('trace id', ['1'])
+  await nats.nc.request(`wal.${name}.log`, 'hello', { headers: fields, timeout: 30_000 })
+
+  expect(await storedData(nats.nc, name)).toEqual(['a'])
+  await wal.append('b')
+  expect(await storedData(nats.nc, name)).toEqual(['a', 'b'])
+  const follower = await openFollower(nats.nc, name)
+  for (const index of [1, 2]) expect((await follower.get(index)).index).toBe(index)
 })
 
 function beforeFirstWrite(suffix: string, action: () => Promise<unknown>): NatsConnection {
