@@ -249,4 +249,12 @@ export const CONTROLS: readonly Control[] = [
     scenario: 'one-key-is-down',
     alarm: 'error:run',
   },
+  {
+    name: 'dead letters are always one batch',
+    file: 'src/consumers/dead-letters.ts',
+    from: 'entries.length === 1) throw error',
+    to: 'true) throw error',
+    scenario: 'expired-backlog-exceeds-batch',
+    alarm: 'error:run:WAL_BATCH_TOO_LARGE',
+  },
 ]

@@ -86,6 +86,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
   constructor(service: Service, plan: ConsumerPlan, seed: number) {
     super()
+    this.setMaxListeners(0)
     this.#service = service
     this.name = plan.name
     this.plan = plan

@@ -84,6 +84,7 @@ export class Service extends EventEmitter<ServiceEvents> {
 
   constructor(plan: Plan & Scenario, run: Run) {
     super()
+    this.setMaxListeners(0)
     this.plan = plan
     this.run = run
     this.disk = new Disk(plan.seed, plan.diskLatencyMs ?? 0)
