@@ -4,6 +4,7 @@ import type { Msg, NatsConnection } from '@nats-io/nats-core'
 import { expect, it, onTestFinished } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
 import type { JetStreamWalOptions } from '../../src/jetstream/index.js'
+import { existingSubjects } from '../../src/jetstream/settings.js'
 import { range } from '../contract/fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
 import { Gate, intercept } from './connections.js'
@@ -156,7 +157,7 @@ it('tells a writer from a JetStream stream that records the liveness checks', as
   const crashing = await nats.server.connect()
   const old = await openWriter(crashing, name)
   const { streams } = await jetstreamManager(nats.nc)
-  const subject = (await streams.info(`WAL_${name}`)).config.subjects[0]!.replace('.log', '.writer')
+  const { writer: subject } = existingSubjects(name, (await streams.info(`WAL_${name}`)).config)
   await streams.add({ name: `AUDIT_${name}`, subjects: [subject] })
 
   // Only the acknowledgment is in time for a request that takes one answer.
