@@ -19,7 +19,7 @@ export const real = { setImmediate: timers.setImmediate, now: Date.now }
 /** `now` is monotonic, in milliseconds since the start of the run. `skewMs` steps the wall clock. */
 export const clock = { now: 0, skewMs: 0 }
 
-export class Timer {
+class Timer {
   readonly at: number
   readonly order = timersCreated++
   /** The product's timers end with its process, and the world's do not. */

@@ -6,7 +6,7 @@ import type { Message } from './model.js'
 import type { Service } from './service.js'
 
 export const SAMPLE_INTERVAL_MS = 10 * SECOND
-export const LARGEST_BATCH = 5
+const LARGEST_BATCH = 5
 
 /** What the product reports about a consumer at one moment, and what the model knows. */
 export interface Sample {
