@@ -1,10 +1,14 @@
-import { describe, expect, it } from 'vitest'
+import { readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { describe, expect, it, onTestFinished } from 'vitest'
 import { repairWal, verifyWal } from '../../../src/admin/index.js'
-import { followWal, health, text, type Wal } from '../../../src/index.js'
+import { followWal, health, openWal, text, type Wal } from '../../../src/index.js'
+import { convertLog } from '../../../src/integrity/repair.js'
 import { readGauges } from '../../../src/telemetry/metrics/gauges.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
 import { FORMATS, sequences } from './fixture.js'
 
@@ -65,16 +69,21 @@ describe.each(FORMATS)('producers behind a bad block (%s)', format => {
     await wal.append('plain')
     await wal.rotate()
     await wal.truncateBefore(12)
-    await wal.verify()
+    const findings = [{ kind: 'corrupt', message: expect.stringContaining('producer sequences were lost') }]
+    expect(await wal.verify()).toMatchObject({ ok: false, findings })
     await expectRefused(wal)
     await wal.backup('/backup')
     await wal.close()
 
-    for (const directory of ['/log', '/backup']) await expectRefused(await open(fs, directory))
+    for (const directory of ['/log', '/backup']) {
+      expect(await verifyWal(directory, { fileSystem: fs })).toMatchObject({ ok: false, findings })
+      await expectRefused(await open(fs, directory))
+    }
     const follower = track(await followWal('/log', { fileSystem: fs, encoding: text() }))
     await walError(follower.producers(), 'WAL_CORRUPT')
-    const { warnings } = await repairWal('/log', { strategy: 'salvage', dryRun: true, fileSystem: fs })
-    expect(warnings).toContainEqual(expect.stringContaining('Check producers()'))
+    const plan = await repairWal('/log', { strategy: 'salvage', dryRun: true, fileSystem: fs })
+    expect(plan.findings).toMatchObject(findings)
+    expect(plan.warnings).toContainEqual(expect.stringContaining('Check producers()'))
   })
 
   it('are rebuilt by a repair', async () => {
@@ -88,6 +97,79 @@ describe.each(FORMATS)('producers behind a bad block (%s)', format => {
     const repaired = await open(fs, output)
     expect([await sequences(repaired), health(repaired).ok]).toEqual([{ import: 10 }, true])
     await walError(repaired.append('again', producer(10)), 'WAL_DUPLICATE')
+  })
+})
+
+it('does not turn lost producers into none in the copy of a log with gaps', async () => {
+  const root = tempDirectory('lost-producers')
+  onTestFinished(() => rmSync(root, { recursive: true }))
+  const open = () => openWal(join(root, 'log'), { encoding: text(), logger: fakeLogger().logger })
+  const first = await open()
+  for (let n = 1; n <= 3; n++) await first.append(`<entry ${n}>`, producer(n))
+  const { path } = first.segments()[0]!
+  await first.close()
+  writeFileSync(path, readFileSync(path, 'latin1').replace('<entry 1>', '<entry ?>'), 'latin1')
+
+  const wal = await open()
+  await wal.rotate()
+  await wal.truncateBefore(await wal.append('plain'))
+  await wal.close()
+
+  const conversion = { format: 'binary', encoding: 'text', firstIndex: 4, lastIndex: 4 } as const
+  await walError(convertLog(wal.directory, join(root, 'copy'), conversion, {}), 'WAL_CORRUPT')
+})
+
+describe('producers behind a block that gives EIO', () => {
+  const open = async (fs: SimulatedFileSystem) => track(await openLog(fs, { logger: fakeLogger().logger }))
+
+  /** The block is in the first segment, far from both of its ends. */
+  async function setUp() {
+    const fs = new SimulatedFileSystem()
+    const first = await open(fs)
+    for (let n = 1; n <= 20; n++) await first.append('x'.repeat(1 << 15), producer(n))
+    const { path } = first.segments()[0]!
+    await first.close()
+
+    const offset = 5 << 15
+    const failReads = (isFailing = () => true) =>
+      fs.failNth(1, {
+        sticky: true,
+        filter: ({ kind, position = 0, length = 0, ...file }) =>
+          kind === 'read' && file.path === path && position <= offset && offset < position + length && isFailing(),
+      })
+    return { fs, failReads }
+  }
+
+  it('are refused after a rotation if the error persists', async () => {
+    const { fs, failReads } = await setUp()
+    failReads()
+    const wal = await open(fs)
+    await wal.rotate()
+    await expectRefused(wal)
+  })
+
+  it('are kept if the error passes', async () => {
+    const { fs, failReads } = await setUp()
+    let failuresLeft = Infinity
+    failReads(() => failuresLeft-- > 0)
+    const wal = await open(fs)
+    failuresLeft = 3
+    await wal.rotate()
+    expect(await sequences(wal)).toEqual({ import: 20 })
+  })
+
+  it('are kept by failing a truncation', async () => {
+    const { fs } = await setUp()
+    const first = await open(fs)
+    await first.rotate()
+    await first.append('x', producer(21))
+    const { path } = (await first.rotate())!
+    await first.close()
+
+    const wal = await open(fs)
+    fs.failNth(1, { sticky: true, filter: operation => operation.kind === 'read' && operation.path === path })
+    await walError(wal.truncateAfter(20), 'WAL_FAILED')
+    expect(await sequences(await open(fs.kill()))).toEqual({ import: 21 })
   })
 })
 

@@ -1,20 +1,26 @@
-import { expect, it, onTestFinished } from 'vitest'
+import { expect, it, onTestFinished, vi } from 'vitest'
+import { EntryScanner } from '../../../src/segments/reading/entry-scanner.js'
 import { ProducerReader } from '../../../src/segments/reading/producers.js'
+import { ScanFailure } from '../../../src/segments/reading/scan.js'
 import { openStore } from '../../../src/segments/recovery/open-store.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { openLog } from '../../helpers/open-log.js'
 import { storeContext } from '../../helpers/store.js'
 
-// The writer publishes this result as the producers at the recovery start. An older state would admit duplicates.
-it('ProducerReader.peek() returns only a state that includes the whole segment', async () => {
+async function setUp() {
   const fs = new SimulatedFileSystem()
   const wal = await openLog(fs)
   for (const sequence of [1, 2, 3]) await wal.append('entry', { producer: { id: 'source', sequence } })
   await wal.close()
   const { store } = await openStore(storeContext(fs, { encoding: 'text' }))
   onTestFinished(() => store.close(false))
+  return { store, reader: new ProducerReader(fs, store.format) }
+}
+
+// The writer publishes this result as the producers at the recovery start. An older state would admit duplicates.
+it('ProducerReader.peek() returns only a state that includes the whole segment', async () => {
+  const { store, reader } = await setUp()
   const { active } = store
-  const reader = new ProducerReader(fs, store.format)
   const readUpTo = (index: number) => reader.readSync(active, index, scanner => scanner.readMore(active))
 
   reader.begin(active, new Map())
@@ -25,4 +31,14 @@ it('ProducerReader.peek() returns only a state that includes the whole segment',
 
   readUpTo(3)
   expect(reader.peek(active)?.get('source')?.sequence).toBe(3n)
+})
+
+it('ProducerReader.inherit() does not take an entry from a newer version for a loss', async () => {
+  const { store, reader } = await setUp()
+  const readMore = vi.spyOn(EntryScanner.prototype, 'readMore').mockImplementation(segment => {
+    throw new ScanFailure(segment, { kind: 'unsupported', offset: segment.contentStart, flags: 0x80 })
+  })
+  onTestFinished(() => readMore.mockRestore())
+
+  await expect(reader.inherit(store.segments, 3)).rejects.toMatchObject({ code: 'WAL_UNSUPPORTED_VERSION' })
 })
