@@ -5,6 +5,7 @@ const CALLS = 'docs/reference/calls.md'
 const CONSUMERS_GUIDE = 'docs/guides/consumers.md'
 const CONSUMERS = 'docs/reference/consumers.md'
 const SINKS = 'docs/reference/sinks.md'
+const DURABILITY = 'docs/reference/durability.md'
 const RETENTION = 'docs/reference/retention.md'
 const TYPES = 'src/core/types.ts'
 
@@ -40,22 +41,13 @@ export const EXCEPTIONS = {
   storageError: [CONSUMERS, 'can be retried, but stop the run instead of causing a skip or a dead letter.'],
   undecodableEntry: [CONSUMERS, 'The policy applies to that entry without a handler call'],
   missingKeyTable: [
-    'docs/reference/durability.md',
+    DURABILITY,
     'A sealed segment is scanned too if a crash or a full disk has left it without a table.',
   ],
-  lostProducers: [
-    'docs/reference/durability.md',
-    'The next segment records the loss, so those calls and `health()` fail until',
-  ],
-  damagedHeader: [
-    'docs/reference/durability.md',
-    'the first 16 KiB and the block table at the end of the file count as its header.',
-  ],
-  truncationIntoDamage: ['docs/reference/durability.md', 'into the damaged segment can fail the log with `WAL_FAILED`.'],
-  damagedEntry: [
-    'docs/reference/durability.md',
-    'A forward read delivers the entries up to the damaged commit, and then fails.',
-  ],
+  lostProducers: [DURABILITY, 'The next segment records the loss, so those calls and `health()` fail until'],
+  damagedHeader: [DURABILITY, 'the first 16 KiB and the block table at the end of the file count as its header.'],
+  truncationIntoDamage: [DURABILITY, 'into the damaged segment can fail the log with `WAL_FAILED`.'],
+  damagedEntry: [DURABILITY, 'A forward read delivers the entries up to the damaged commit, and then fails.'],
 
   // ---- work may wait
   fullDisk: [RETENTION, 'the log stays paused until you free space.'],

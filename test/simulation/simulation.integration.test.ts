@@ -6,11 +6,9 @@ import { fromRoot } from '../helpers/project.js'
 import { CONTROLS } from './controls.js'
 
 const SCENARIOS = 'test/simulation/scenarios'
-/** These runs are too short for V8's optimizing compilers to pay off. */
-const NODE_FLAGS = ['--max-optimized-bytecode-size=0', '--single-threaded-gc']
 
 const simulate = (...args: string[]) =>
-  runNode([...NODE_FLAGS, 'scripts/simulate.mjs', ...args], { cwd: fromRoot(), timeoutMs: 110_000 })
+  runNode(['--single-threaded-gc', 'scripts/simulate.mjs', ...args], { cwd: fromRoot(), timeoutMs: 110_000 })
 
 describe('the simulator', () => {
   it('raises no alarm for the stored scenarios', async () => {
