@@ -67,8 +67,12 @@ export async function reclaim<In, Out extends In>(
   wal: Wal<Out, In>,
   merge: Merge<Out, In> = entries => entries,
 ): Promise<void> {
+  // The active segment is never deleted, so seal it if nothing in the log is live.
+  const firstLiveIndex = await wal.firstLiveIndex()
+  if (firstLiveIndex > wal.committedIndex) await wal.rotate()
+
   // This also completes an earlier run that a crash or a consumer has interrupted.
-  await wal.truncateBefore(await wal.firstLiveIndex())
+  await wal.truncateBefore(firstLiveIndex)
   const { firstIndex, committedIndex } = wal
   if (firstIndex > committedIndex) return
 

@@ -61,6 +61,14 @@ it('keeps the log near the size of its live data, despite an idle key', async ()
   expect([wal.lastIndex, await read(wal, 'idle')]).toEqual([lastIndex, 'idle'])
 })
 
+it('frees the space once the last key is deleted', async () => {
+  const wal = await open()
+  await addGarbage(wal)
+  await wal.deleteKey('busy', '')
+  await reclaim(wal)
+  expect(wal.stats().usedBytes).toBeLessThan(10_000)
+})
+
 it('loses no entry, header or timestamp in a power loss or kill at any operation', async () => {
   const fs = new SimulatedFileSystem()
   const wal = await open(fs)
