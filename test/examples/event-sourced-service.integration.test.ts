@@ -101,7 +101,8 @@ async function startService(script = scripts['node:http']) {
     call,
     reload: () => pm2('reload', app.name),
     restarts: async () => JSON.parse(await pm2('jlist')).map((worker: never) => worker['pm2_env']['restart_time']),
-    errors: () => readFileSync(join(cwd, 'errors'), 'utf8'),
+    // A slow fsync depends on the machine's load.
+    errors: () => readFileSync(join(cwd, 'errors'), 'utf8').replace(/^\{[^}]*\} slow fsync\n/gm, ''),
     stored: () =>
       readdirSync(join(cwd, 'customers'), { withFileTypes: true })
         .filter(file => file.isFile())
@@ -167,6 +168,22 @@ it("runs the guide's lines for one process", async () => {
   onTestFinished(() => rmSync(cwd, { recursive: true }))
   const { stdout } = await promisify(execFile)(process.execPath, [script], { cwd, env: { EMAIL_SECRET: 'test' } })
   expect(stdout).toBe("[ 'seat-12A' ]\n")
+})
+
+it('opens the read model while another worker is creating its file', async () => {
+  const script = join(dirname(scripts['node:http']), 'new-file.js')
+  const opening = /^const database = .*?(?=^database\.exec\(`)/ms.exec(blockWith('function queryHolders'))![0]
+  const program = `
+    import { DatabaseSync } from 'node:sqlite'
+    const other = new DatabaseSync('holders-1.db')
+    other.exec('BEGIN IMMEDIATE')
+    ${opening}
+    console.log('opened')`
+  writeFileSync(script, program)
+
+  const cwd = tempDirectory('new-file')
+  onTestFinished(() => rmSync(cwd, { recursive: true }))
+  expect((await promisify(execFile)(process.execPath, [script], { cwd })).stdout).toBe('opened\n')
 })
 
 it.each(['node:http', 'Fastify'] as const)(
