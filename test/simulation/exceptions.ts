@@ -44,7 +44,10 @@ export const EXCEPTIONS = {
     DURABILITY,
     'A sealed segment is scanned too if a crash or a full disk has left it without a table.',
   ],
-  lostProducers: [DURABILITY, 'The next segment records the loss, so those calls and `health()` fail until'],
+  lostProducers: [
+    DURABILITY,
+    'The next segment records the loss, so those calls, `health()` and verification fail until',
+  ],
   damagedHeader: [DURABILITY, 'the first 16 KiB and the block table at the end of the file count as its header.'],
   truncationIntoDamage: [DURABILITY, 'into the damaged segment can fail the log with `WAL_FAILED`.'],
   damagedEntry: [DURABILITY, 'A forward read delivers the entries up to the damaged commit, and then fails.'],
