@@ -64,7 +64,9 @@ function sharedHistoryEnd({ epochCounter, epochId }: Position, epochs: readonly 
  *   | epoch id, 8 bytes | epoch counter | step to each head, ascending | step to the index after the position | 0 | tails |
  *
  * A step is twice the distance from the previous index, plus 1 for a head that is retrying. The first step starts at the
- * checkpoint's index. The 0 and the tails are optional. Each is its distance from its head plus 1, or 0 if unknown.
+ * checkpoint's index. The 0 and the tails are optional. A tail is twice its distance from its head plus 1, twice its
+ * distance from the position plus 2, or 0 if unknown. The last entry of a busy key is near the position, however long its
+ * backlog is, so the smaller of the two usually takes two bytes.
  */
 const EPOCH_ID_BYTES = 8
 const MAX_VARINT_BYTES = 8
@@ -86,7 +88,9 @@ export function encodeAhead({ position, heads, tails, retrying }: Ahead, index: 
     previous = next
   }
 
-  const distances = tails === undefined ? [] : [0, ...lanes.map(({ head, tail }) => (tail ? tail - head + 1 : 0))]
+  const distanceOf = ({ head, tail }: (typeof lanes)[number]) =>
+    tail ? Math.min(2 * (tail - head) + 1, 2 * (position.index - tail) + 2) : 0
+  const distances = tails === undefined ? [] : [0, ...lanes.map(distanceOf)]
   for (const distance of distances) if (bytes.length + MAX_VARINT_BYTES <= maxBytes) putVarint(bytes, distance)
   return Buffer.from(bytes.length > maxBytes ? [] : bytes)
 }
@@ -109,7 +113,9 @@ export function decodeAhead(bytes: Buffer, index: number): Ahead | undefined {
 
   const epochId = bytes.toString('hex', 0, EPOCH_ID_BYTES)
   const position = { index: head + Math.floor(lastStep / 2) - 1, epochCounter, epochId }
-  const tails = distances && heads.map((head, i) => (distances[i] ? head + distances[i] - 1 : 0))
+  const tailAt = (head: number, distance: number) =>
+    distance % 2 === 1 ? head + (distance - 1) / 2 : position.index - (distance - 2) / 2
+  const tails = distances && heads.map((head, i) => (distances[i] ? tailAt(head, distances[i]) : 0))
   return validAhead({ position, heads, ...(tails && { tails }), retrying }, index)
 }
 
