@@ -1,7 +1,10 @@
 // What happens to the entries that a run holds while its sink is down: they expire, or they leave the log.
 import { describe, expect, it, vi } from 'vitest'
+import { internalsOf } from '../../src/core/internals.js'
 import type { ConsumerOptions, Entry, RunOptions } from '../../src/core/types.js'
+import { followWal, text } from '../../src/index.js'
 import { health } from '../../src/telemetry/health.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
 import { turns, until } from '../helpers/waiting.js'
@@ -79,6 +82,23 @@ describe('maxAgeMs', () => {
     await until(() => sink.calls.length === 1)
     await consumer.drain()
     expect([deadLetter.mock.calls.length, consumer.checkpointIndex]).toEqual([2, 2])
+  })
+
+  it.each([
+    { ages: [9000, 9000], wholeBatches: false, checkpointIndex: 3 },
+    { ages: [9000, 9000], wholeBatches: true, checkpointIndex: 2 },
+    { ages: [0, 9000], wholeBatches: false, checkpointIndex: 0 },
+  ])('keeps its progress if deadLetter fails within a chunk: %j', async ({ ages, wholeBatches, checkpointIndex }) => {
+    const { wal, append } = await setup()
+    await append(...ages)
+    await append(9000, 9000)
+    const deadLetter = async ({ index }: { index: number }) => {
+      if (index === 4) throw new Error('database is down')
+    }
+    const consumer = wal.consumer('sender')
+    const running = consumer.run(() => undefined, { maxAgeMs: 5000, wholeBatches, deadLetter })
+    await expect(running).rejects.toThrow('Cannot store entry 4')
+    expect(consumer.checkpointIndex).toBe(checkpointIndex)
   })
 
   it('logs an error if there is no deadLetter', async () => {
@@ -205,6 +225,42 @@ describe('an entry that leaves the log', () => {
     const deadLetter = vi.fn(async () => void (await wal.compact({ upTo: await wal.deleteKey('acme', 'erased') })))
     await run({ maxAgeMs: 5000, deadLetter }).waitForProcessed(3)
     expect(deadLetter).toHaveBeenCalledOnce()
+  })
+
+  it('gets no call if it was erased, and a later entry of its chunk expires first', async () => {
+    const { wal, clock, sink, run, append, pass } = await setup()
+    await append(0)
+    await wal.append('event', { key: 'other', timestamp: clock.now() - 4950 })
+    run({ maxAgeMs: 5000 })
+    await until(() => sink.calls.length === 1)
+    await wal.compact({ upTo: await wal.deleteKey('acme', 'erased') })
+    await pass(100)
+    await until(() => sink.calls.length === 2)
+    expect(sink.calls).toEqual([[1, 2], [3]])
+  })
+
+  describe.each(MODES)('of a follower, with %j', mode => {
+    it.each(['erased', 'deleted'])('gets no call once the follower has seen that it was %s', async how => {
+      const fileSystem = new SimulatedFileSystem()
+      const wal = keep(await openLog(fileSystem))
+      await wal.append('event', { key: 'acme' })
+      const follower = keep(await followWal('/log', { fileSystem, encoding: text() }))
+      const sent: number[] = []
+      const send = (entries: readonly Entry<string>[]) => {
+        sent.push(...indexes(entries))
+        throw new Error('HTTP 503')
+      }
+      const options = { ...mode, retry: { maxDelayMs: 1 }, onLost() {} }
+      void follower.consumer('sender', { directory: '/state' }).run(send, options)
+      await until(() => sent.length > 0)
+
+      const deletion = await wal.deleteKey('acme', 'erased')
+      await (how === 'erased' ? wal.compact({ upTo: deletion }) : wal.truncateBefore(deletion))
+      await internalsOf(follower)!.log.follower!.refresh()
+      sent.length = 0
+      await until(() => sent.length > 2)
+      expect(sent).not.toContain(1)
+    })
   })
 
   it.each(MODES)('gets no call once its segment is rewritten, before compact() has finished, with %j', async mode => {
