@@ -1,6 +1,6 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterEach, beforeEach, expect, it } from 'vitest'
+import { afterEach, beforeEach, expect, it, vi } from 'vitest'
 import { followWal, json, type ReadableWal, type ReadModelOptions, readModel, type Wal } from '../../src/index.js'
 import { shareWal } from '../../src/shared/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
@@ -105,6 +105,28 @@ export function readModelSuite(connect: (path: string) => Database): void {
     const view = sums(wal, { afterApply: () => Promise.reject(new Error('late')) })
     await expect(view.catchUp()).rejects.toThrow(/must be synchronous/)
     expect(view.stored()).toBe(0)
+  })
+
+  it('skips nothing if apply hides an error that has rolled the transaction back', async () => {
+    const wal = await open()
+    await fill(wal, 5)
+    let failsAt = 3
+    const view = sums(wal, { afterApply: index => index === failsAt && databases[0]!.exec('ROLLBACK') })
+    await expect(view.catchUp()).rejects.toThrow()
+    failsAt = 0
+    expect(await view.current()).toBe(5)
+  })
+
+  it('does not miss entries that another connection has applied before they were truncated', async () => {
+    const wal = await open()
+    const [slow, fast] = [sums(wal), sums(wal)]
+    await fill(wal, 10)
+    vi.spyOn(wal, 'catchUp').mockImplementationOnce(async () => {
+      await fast.catchUp()
+      await wal.truncateBefore(11)
+      return wal.catchUp()
+    })
+    expect(await slow.current()).toBe(10)
   })
 
   it('refuses a truncated or foreign history, and builds a new file', async () => {
