@@ -15,6 +15,18 @@ const OVERHEAD_BYTES = 96
 /** Less dead space than this is not worth a run. */
 const MIN_DEAD_BYTES = 65_536
 
+/** Returns the entries of a key. A read fails if a fold overtakes it, so this starts again. */
+export async function readKey<In, Out>(wal: Wal<Out, In>, key: string): Promise<Entry<Out>[]> {
+  for (;;) {
+    const { first } = await wal.versions(key)
+    try {
+      return await wal.replay({ key, copy: true }).toArray()
+    } catch (error) {
+      if ((error as WalError).code !== 'WAL_TRUNCATED' || (await wal.versions(key)).first === first) throw error
+    }
+  }
+}
+
 /**
  * Atomically replaces the entries of a key with `merge(entries)`. Entries that arrive meanwhile are appended again
  * behind those, so `merge` runs once. Resolves with false, and changes nothing, if the key was deleted or replaced
@@ -84,17 +96,28 @@ export async function reclaim<In, Out extends In>(
   const middle = (firstIndex + committedIndex) / 2
   if (isHeld || wal.consumers().some(({ checkpointIndex }) => checkpointIndex < middle)) return
 
+  if (oldest.version! > (oldest.firstVersion ?? 1))
+    throw new Error(
+      `reclaim() cannot move the key '${oldest.key}', whose first entries were truncated. Replace or delete it`,
+    )
+
   const live = await measureKeys(wal)
   const liveBytes = live.reduce((sum, { bytes }) => sum + bytes, 0)
   if (wal.stats().usedBytes < 2 * liveBytes + MIN_DEAD_BYTES) return
 
-  // Only whole segments are deleted, so the copies start a new one. The oldest keys move first.
+  // Only whole segments are deleted, so the copies start a new one.
   await wal.rotate()
-  live.sort((a, b) => b.firstIndex - a.firstIndex)
+
+  // If the oldest key is too busy to move, nothing can be freed, and each call would add another copy of the others.
+  await fold(wal, oldest.key!, merge)
+  if (oldest.version! >= (await wal.versions(oldest.key!)).first) return
+
+  // The oldest keys move first.
+  const rest = live.filter(({ key }) => key !== oldest.key).sort((a, b) => b.firstIndex - a.firstIndex)
   const errors: unknown[] = []
   const work = async () => {
-    while (live.length > 0 && errors.length === 0)
-      await fold(wal, live.pop()!.key, merge).catch(error => errors.push(error))
+    while (rest.length > 0 && errors.length === 0)
+      await fold(wal, rest.pop()!.key, merge).catch(error => errors.push(error))
   }
   await Promise.all(Array.from({ length: CONCURRENCY }, work))
   if (errors.length > 0) throw errors[0]

@@ -1,7 +1,7 @@
 // Stores Yjs documents, one key for each. The disk space follows the size of the documents, not the number of edits.
 import { type Entry, openWal } from 'walrus-wal'
 import * as Y from 'yjs'
-import { fold, reclaim } from './reclaim.js'
+import { fold, readKey, reclaim } from './reclaim.js'
 
 /** A document is folded after this many updates, which keeps loading it fast. */
 const FOLD_AFTER = 100
@@ -21,7 +21,7 @@ export async function openDocuments(directory: string) {
   const wal = await openWal(directory)
 
   return {
-    load: async (name: string) => toDocument(await wal.replay({ key: name, copy: true }).toArray()),
+    load: async (name: string) => toDocument(await readKey(wal, name)),
 
     /** Resolves once the update is durable. Acknowledge it to the client after that. */
     async store(name: string, update: Uint8Array): Promise<void> {

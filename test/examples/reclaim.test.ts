@@ -1,10 +1,11 @@
 import { readFileSync } from 'node:fs'
-import { expect, it } from 'vitest'
-import { fold, reclaim } from '../../examples/reclaim.js'
+import { expect, it, vi } from 'vitest'
+import { fold, readKey, reclaim } from '../../examples/reclaim.js'
 import type { Entry, Wal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
+import { walError } from '../helpers/waiting.js'
 
 const track = closeAfterEach(() => undefined)
 const open = async (fs = new SimulatedFileSystem()) => track(await openLog(fs, { reserveBytes: 0 }))
@@ -113,6 +114,57 @@ it('waits for a consumer that lags, which then receives each live entry again', 
   await reclaim(wal)
   await consume()
   expect([wal.firstIndex, received.slice(202).sort()]).toEqual([203, ['idle', 'y']])
+})
+
+it('adds no copies while the oldest key is too busy to move', async () => {
+  const wal = await open()
+  await wal.append('0', { key: 'hot' })
+  await wal.append('idle', { key: 'idle' })
+  await addGarbage(wal)
+
+  // Every attempt finds an append in flight.
+  const appendEntries = wal.appendEntries.bind(wal)
+  const spy = vi.spyOn(wal, 'appendEntries').mockImplementation(entries => {
+    void wal.append('1', { key: 'hot' })
+    return appendEntries(entries)
+  })
+  await reclaim(wal)
+  expect(await wal.version('idle')).toBe(1)
+
+  spy.mockRestore()
+  await reclaim(wal)
+  expect(wal.stats().usedBytes).toBeLessThan(10_000)
+})
+
+it('refuses a key without its first entries, but moves one that came back after a deletion', async () => {
+  const wal = await open()
+  await wal.appendBatch(['1', '2'], { key: 'k' })
+  await wal.truncateBefore(2)
+  await addGarbage(wal)
+  await expect(reclaim(wal)).rejects.toThrow(/first entries were truncated/)
+  await walError(readKey(wal, 'k'), 'WAL_TRUNCATED')
+
+  await wal.deleteKey('k', '')
+  await wal.append('new', { key: 'k' })
+  await wal.append('z', { key: 'busy', deletes: 'earlier' })
+  await addGarbage(wal)
+  await reclaim(wal)
+  expect(await read(wal, 'k')).toBe('new')
+  expect(wal.stats().usedBytes).toBeLessThan(10_000)
+})
+
+it('reads a key whose fold overtakes the read', async () => {
+  const wal = await open()
+  await wal.appendBatch(new Array(5000).fill('x'.repeat(200)), { key: 'k' })
+
+  const replay = wal.replay({ key: 'k' })
+  const overtaken = async () => {
+    for await (const { version } of replay)
+      if (version === 1) await wal.append('folded', { key: 'k', deletes: 'earlier' })
+    return []
+  }
+  vi.spyOn(wal, 'replay').mockReturnValueOnce({ toArray: overtaken } as never)
+  expect(await readKey(wal, 'k')).toMatchObject([{ data: 'folded' }])
 })
 
 it('refuses an entry without a key, instead of copying the log on every call', async () => {
