@@ -9,11 +9,12 @@ import { CAN_SHARE } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { turns, walError } from '../helpers/waiting.js'
 
-/** What both drivers have in common. */
+/** What the tests need of a driver. */
 export interface Database {
   exec(sql: string): unknown
   prepare(sql: string): { get(...values: string[]): unknown; run(...values: (string | number)[]): unknown }
   close(): unknown
+  readonly inTransaction?: boolean
 }
 
 type Options = Partial<ReadModelOptions<number>> & { afterApply?: (index: number) => unknown }

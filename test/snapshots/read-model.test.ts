@@ -10,6 +10,9 @@ function connectWasm(path: string): Database {
     exec: sql => database.exec(sql),
     prepare: sql => ({ get: (...values) => database.get(sql, values), run: (...values) => database.run(sql, values) }),
     close: () => database.close(),
+    get inTransaction() {
+      return database.inTransaction
+    },
   }
 }
 
