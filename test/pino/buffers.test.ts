@@ -58,6 +58,22 @@ describe('several processes', () => {
     expect(numbersOf(sink.stored)).toEqual(range(1, 300))
   })
 
+  it('get to every buffer as short jobs, although an earlier one is stuck', async () => {
+    const [fs, sink] = [new SimulatedFileSystem(), await startSink(() => 503)]
+    const open = (exitTimeoutMs = 0) =>
+      openTransport({ url: sink.url, retry: { minDelayMs: 60_000 }, exitTimeoutMs }, fs)
+    const [first, second, third] = [await open(), await open(), await open()]
+    await Promise.all([second.log(2), third.log(3)])
+    await Promise.all([first.exit(), second.exit(), third.exit()])
+
+    sink.answer = ({ lines }) => (numbersOf(lines).includes(2) ? 400 : 204)
+    await until(async () => {
+      await (await open(100)).exit()
+      return sink.stored.length > 0
+    })
+    expect(numbersOf(sink.stored)[0]).toBe(3)
+  })
+
   it('report different origins, but not different paths', async () => {
     const fs = new SimulatedFileSystem()
     await openTransport({ url: 'http://ada:hunter2@127.0.0.1:1/a?token=secret' }, fs)

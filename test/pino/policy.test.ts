@@ -74,6 +74,15 @@ describe('a refused line', () => {
     await until(() => transport.log(++n).then(() => transport.hasReported('rejected lines skipped')))
   })
 
+  it("is counted if retry.then: 'skip' gives it up", async () => {
+    const sink = await startSink(() => 503)
+    const retry = { attempts: 2, minDelayMs: 1, then: 'skip' } as const
+    const transport = await openTransport({ url: sink.url, retry, exitTimeoutMs: 8000 })
+    await transport.log(1, 3)
+    await transport.exit()
+    expect(transport.count('undelivered lines skipped')).toBe(3)
+  })
+
   it('skips lines that are older than maxAgeMs without a request', async () => {
     const sink = await startSink(refusing(n => n <= 50, 500))
     const transport = await openTransport({ url: sink.url, maxAgeMs: 50, exitTimeoutMs: 8000 })

@@ -1,9 +1,13 @@
 // Real pino in child processes. These tests are in the unit tier because it runs on every supported Node.js.
 import { join } from 'node:path'
-import { expect, it } from 'vitest'
+import { setImmediate } from 'node:timers/promises'
+import { expect, it, vi } from 'vitest'
 import { openWal, text } from '../../src/index.js'
 import transport from '../../src/pino/index.js'
+import { startTransport } from '../../src/pino/transport.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { range } from '../contract/fixture.js'
+import { ManualClock } from '../helpers/manual-clock.js'
 import { walError } from '../helpers/waiting.js'
 import { startSink } from '../http/sink.js'
 import { numbersOf, programDirectory, startApp } from './app.js'
@@ -39,6 +43,24 @@ it('releases the lock when pino terminates the worker', async () => {
 })
 
 const PEM = '-----BEGIN CERTIFICATE-----'
+
+it('does not show a key that is passed as tls', async () => {
+  const starting = transport({ directory: 'unused', url: 'https://127.0.0.1/', tls: PEM as never })
+  await expect(starting).rejects.toThrow(/^Option 'tls' must be an object(?!.*BEGIN)/)
+})
+
+it('takes the first write in time for an early exit if the disk hangs', async () => {
+  const [clock, fileSystem] = [new ManualClock(), new SimulatedFileSystem()]
+  vi.spyOn(fileSystem, 'lock').mockReturnValue(new Promise(() => {}))
+  let isWritten = false
+  void startTransport({ directory: '/logs', url: 'http://127.0.0.1/' }, { clock, fileSystem, print() {} }).then(
+    stream => stream.write('line\n', () => (isWritten = true)),
+  )
+
+  // pino throws after 9 s, and the worker needs some of them to load.
+  for (; clock.monotonic() < 8000; clock.advance(100)) await setImmediate()
+  expect(isWritten).toBe(true)
+})
 
 it.each([
   { url: 'http://127.0.0.1/' },
