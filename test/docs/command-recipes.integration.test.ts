@@ -101,9 +101,9 @@ it('keeps the states of two releases equal while they share a log', async () => 
     const { shareWal } = await import('walrus-wal/shared')
     async function start(encoding, toCents, toEvent) {
       const wal = await shareWal('log', { encoding })
-      const balances = aggregates(wal, { initial: () => 0, evolve: (balance, event) => balance + toCents(event) })
-      const deposit = cents => balances.update('a', () => [toEvent(cents)])
-      return { wal, deposit, read: async () => (await balances.load('a')).state }
+      const deposit = cents => wal.append(toEvent(cents), { key: 'a' })
+      const read = async () => (await wal.replay({ key: 'a' }).toArray()).reduce((sum, { data }) => sum + toCents(data), 0)
+      return { wal, deposit, read }
     }
     async function overlap(older, newer) {
       await Promise.all([older.deposit(110), newer.deposit(29)])
