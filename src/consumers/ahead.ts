@@ -5,8 +5,8 @@
  * earlier, which repeats entries. None may remove a head and keep the end, which would skip the entries of that key.
  */
 import type { Ahead, LogEpoch, Position } from '../core/backend.js'
+import { isPosition, positionAt } from '../core/position.js'
 import { either, isCount, listOf, shapeOf } from '../util/shape.js'
-import { isPosition, positionAt } from './position.js'
 
 const hasAheadShape = /* @__PURE__ */ shapeOf<Ahead>({
   position: isPosition,

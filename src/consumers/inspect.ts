@@ -1,8 +1,9 @@
 import type { ConsumerInfo, Finding, SegmentInfo } from '../core/types.js'
 import { isMissing } from '../file-system/errno.js'
+import { assertNotLinkedSync } from '../file-system/linked-directory.js'
 import type { FileSystem } from '../file-system/types.js'
 import { foreignCheckpointError, stoppedStatus, storedRetries } from './checkpoint.js'
-import { assertNotLinked, listConsumers } from './checkpoint-directory.js'
+import { listConsumers } from './checkpoint-directory.js'
 import { readCheckpoint } from './checkpoint-file.js'
 import { isConsumerName } from './name.js'
 
@@ -22,7 +23,7 @@ export async function inspectConsumers(fs: FileSystem, directory: string, log: I
 
 /** Blocking form of `inspectConsumers`, for followers. */
 export function inspectConsumersSync(fs: FileSystem, directory: string, log: InspectedLog): ConsumerInfo[] {
-  assertNotLinked(fs, directory)
+  assertNotLinkedSync(fs, directory)
   let names: string[] = []
   try {
     names = fs.listSync?.(directory) ?? []

@@ -1,5 +1,6 @@
 import type { LogEpoch, Position } from '../core/backend.js'
 import type { WalError } from '../core/errors.js'
+import { divergedError, lossAt, positionAt } from '../core/position.js'
 import type { RepairedConsumer } from '../core/types.js'
 import { readFile, writeAndClose } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
@@ -7,7 +8,6 @@ import { withAhead } from './ahead.js'
 import { foreignCheckpointError } from './checkpoint.js'
 import { listConsumers } from './checkpoint-directory.js'
 import { CheckpointFile, makeDirectory, readCheckpoint } from './checkpoint-file.js'
-import { divergedError, lossAt, positionAt } from './position.js'
 
 /** The corrupt log whose checkpoints repairWal() copies. */
 export interface RepairSource {

@@ -1,7 +1,7 @@
+import type { Loss } from '../core/position.js'
 import type { Entry, RunOptions } from '../core/types.js'
 import type { RetryScope } from './attempts.js'
 import type { HandlerCaller } from './handler-caller.js'
-import type { Loss } from './position.js'
 import type { ConsumerReader, ReadContext } from './reader.js'
 
 /** What sequential and concurrent delivery use of their run. */

@@ -1,8 +1,8 @@
 /* Turns the hint of a checkpoint back into the unfinished entries of each key. See `Ahead`. */
 import type { Ahead, ReadableLog } from '../core/backend.js'
 import { isErased } from '../core/erased.js'
+import { isLostBefore } from '../core/position.js'
 import { minimum } from '../util/arrays.js'
-import { isLostBefore } from './position.js'
 import type { ReaderFilters } from './reader.js'
 
 /** The unfinished entries of one key, or one entry without a key. */

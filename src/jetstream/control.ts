@@ -1,7 +1,7 @@
 import { randomBytes } from 'node:crypto'
 import { producerFromJson } from '../codec/record/producer-state.js'
-import { isEpoch } from '../consumers/position.js'
 import type { LogEpoch } from '../core/backend.js'
+import { isEpoch } from '../core/position.js'
 import {
   counts,
   either,
