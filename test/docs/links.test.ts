@@ -1,21 +1,15 @@
-import { existsSync, readFileSync } from 'node:fs'
+import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { describe, expect, it } from 'vitest'
+import { linksOf, proseOf } from '../helpers/markdown.js'
 import { fromRoot } from '../helpers/project.js'
-import { projectFiles } from '../helpers/project-files.js'
+import { projectFiles, readProjectFile } from '../helpers/project-files.js'
 
 const documents = projectFiles().filter(path => path.endsWith('.md'))
-const textOf = (path: string) => readFileSync(fromRoot(path), 'utf8').replace(/^```.*?^```/gms, '')
-
-/** Returns the relative link targets of a document. */
-function linksOf(text: string): string[] {
-  const targets = [...text.matchAll(/\]\(([^)\s]+)\)/g)].map(match => match[1]!)
-  return targets.filter(target => !/^[a-z]+:/.test(target))
-}
 
 /** Returns the heading anchors as GitHub generates them. */
 function anchorsOf(text: string): string[] {
-  const headings = [...text.matchAll(/^#+ (.*)$/gm)].map(match => match[1]!)
+  const headings = [...proseOf(text).matchAll(/^#+ (.*)$/gm)].map(match => match[1]!)
   const plain = (heading: string) => heading.replace(/\[([^\]]*)\]\([^)]*\)/g, '$1').toLowerCase()
   return headings.map(heading =>
     plain(heading)
@@ -29,13 +23,13 @@ function checkLink(document: string, target: string): string | undefined {
   const [file = '', anchor] = target.split('#')
   const path = file === '' ? document : join(dirname(document), decodeURIComponent(file))
   if (!existsSync(fromRoot(path))) return `${document}: there is no ${path}`
-  if (anchor === undefined || anchorsOf(textOf(path)).includes(anchor)) return undefined
+  if (anchor === undefined || anchorsOf(readProjectFile(path)).includes(anchor)) return undefined
   return `${document}: ${path} has no heading for #${anchor}`
 }
 
 describe('documentation links', () => {
   it.each(documents)('%s has no broken links', path => {
-    const errors = linksOf(textOf(path)).map(target => checkLink(path, target))
+    const errors = linksOf(readProjectFile(path)).map(target => checkLink(path, target))
     expect(errors.filter(error => error !== undefined)).toEqual([])
   })
 

@@ -1,8 +1,9 @@
 import { execFileSync } from 'node:child_process'
-import { readFileSync } from 'node:fs'
 import { posix } from 'node:path'
 import { beforeAll, describe, expect, it } from 'vitest'
-import { assertBuildIsFresh, fromRoot, projectRoot } from '../helpers/project.js'
+import { linksOf } from '../helpers/markdown.js'
+import { assertBuildIsFresh, projectRoot } from '../helpers/project.js'
+import { readProjectFile } from '../helpers/project-files.js'
 
 interface Packed {
   unpackedSize: number
@@ -22,8 +23,6 @@ beforeAll(() => {
   paths = packed.files.map(({ path }) => path)
 })
 
-const textOf = (path: string) => readFileSync(fromRoot(path), 'utf8')
-
 describe('the packed files', () => {
   it('are at most 260 files and 6 MB', () => {
     expect(paths.length).toBeLessThanOrEqual(260)
@@ -31,17 +30,15 @@ describe('the packed files', () => {
   })
 
   it('refer to no source map', () => {
-    expect(paths.filter(path => textOf(path).includes('//# sourceMappingURL='))).toEqual([])
+    expect(paths.filter(path => readProjectFile(path).includes('//# sourceMappingURL='))).toEqual([])
   })
 
   it('link only to files that are packed too', () => {
     const targets = paths
       .filter(path => path.endsWith('.md'))
       .flatMap(path => {
-        const links = textOf(path)
-          .replace(/^```.*?^```/gms, '')
-          .matchAll(/\]\((?![a-z]+:)([^)#\s]+)/g)
-        return Array.from(links, ([, target]) => posix.join(posix.dirname(path), target!, '.'))
+        const files = linksOf(readProjectFile(path)).map(link => link.split('#')[0]!)
+        return files.filter(file => file !== '').map(file => posix.join(posix.dirname(path), file, '.'))
       })
     expect(targets).toContain('docs/getting-started.md')
     expect(targets.filter(target => !paths.some(path => `${path}/`.startsWith(`${target}/`)))).toEqual([])
