@@ -142,6 +142,43 @@ describe('maxAgeMs', () => {
     expect([health(wal).reasons, wal.consumers()[0]!.retryingKeys]).toEqual([[], undefined])
   })
 
+  it.each(MODES)('fails health() while every entry has expired on arrival, with %j', async mode => {
+    const { wal, clock, sink, run, append } = await setup()
+    const consumer = run({ ...mode, maxAgeMs: 5000 })
+    const healthAfter = async (delayMs: number, age: number) => {
+      clock.advance(delayMs)
+      await append(age)
+      await consumer.waitForCaughtUp()
+      return health(wal).reasons
+    }
+    sink.isDown = false
+
+    expect([await healthAfter(0, 9000), await healthAfter(59_000, 9000)]).toEqual([[], []])
+    expect(await healthAfter(1000, 9000)).toEqual([expect.stringMatching(/is stalled.*60000 ms.*maxAgeMs/)])
+    clock.advance(60_000)
+    expect(health(wal).ok).toBe(true)
+    expect(await healthAfter(0, 9000)).toHaveLength(1)
+    expect(await healthAfter(0, 0)).toEqual([])
+  })
+
+  it('passes health() while only the entries of a dead key expire', async () => {
+    const { wal, sink, skipped, run, append, pass } = await setup()
+    await append(0)
+    run({ concurrency: 4, maxAgeMs: 25_000, onError: () => ({ retryAfterMs: 1_000_000 }) })
+    await until(() => wal.consumers()[0]!.retryingKeys === 1)
+    sink.isDown = false
+    await wal.append('event', { key: 'other' })
+    await until(() => wal.consumers()[0]!.state === 'running')
+
+    for (let count = 1; count <= 5; count++) {
+      await pass(count === 1 ? 20_000 : 14_000)
+      await append(0)
+      await pass(6000)
+      await until(() => skipped.length === count)
+      expect(health(wal).reasons).toEqual([])
+    }
+  })
+
   it('ends the retries of a run that lingers once nothing is left', async () => {
     const { wal, run, append, pass } = await setup()
     await append(0)
@@ -190,6 +227,29 @@ describe('an entry that leaves the log', () => {
     expect([sink.calls.flat(), delays]).toEqual([range(1, 4), [100, 200, 400, 800]])
     expect(onLost.mock.calls.flat()).toEqual(range(1, 3).map(index => ({ firstIndex: index, lastIndex: index })))
     expect(wal.consumers()).toMatchObject([{ state: 'retrying', failedIndex: 4, since: 1_000_000 }])
+  })
+
+  it.each(MODES)('does not end a stall, even if it was the last one, with %j', async mode => {
+    const { wal, clock, sink, delays, run } = await setup()
+    const replies: (() => void)[] = []
+    sink.onCall = () => new Promise<void>(resolve => replies.push(resolve))
+    await wal.append('event')
+    const consumer = run({ ...mode, onLost: () => undefined })
+    await until(() => replies.length === 1)
+    clock.advance(70_000)
+    await wal.truncateBefore(2)
+    replies[0]!()
+    await until(() => delays.length === 1)
+    clock.advance(100)
+    await consumer.waitForCaughtUp()
+
+    await wal.append('event')
+    await until(() => replies.length === 2)
+    expect(wal.consumers()[0]!.stalledMs).toBe(70_100)
+    sink.isDown = false
+    replies[1]!()
+    await consumer.waitForCaughtUp()
+    expect(health(wal).reasons).toEqual([])
   })
 
   it('is reported during the backoff of its key, which continues', async () => {

@@ -132,9 +132,17 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'health() never sees a stall',
     file: 'src/telemetry/health.ts',
-    from: '  if (stalledMs !== undefined)\n',
-    to: '  if (false)\n',
+    from: 'if (stalledMs !== undefined) reasons',
+    to: 'if (false) reasons',
     scenario: 'sink-hangs',
+    alarm: 'health:passes-while-stuck',
+  },
+  {
+    name: 'deleted entries count as progress',
+    file: 'src/consumers/delivery-status.ts',
+    from: 'if (failsAlone) return\n',
+    to: 'return\n',
+    scenario: 'backlog-deleted-during-outage',
     alarm: 'health:passes-while-stuck',
   },
   {

@@ -39,6 +39,7 @@ export const EXCEPTIONS = {
   missingEntries: [CONSUMERS_GUIDE, 'A consumer never skips missing entries. It fails with `WAL_TRUNCATED` instead.'],
   failedOnLost: [TYPES, 'and otherwise the run rejects.'],
   storageError: [CONSUMERS, 'can be retried, but stop the run instead of causing a skip or a dead letter.'],
+  unsettledRun: ['docs/reference/errors.md', 'long as a handler call or a dead letter is pending.'],
   undecodableEntry: [CONSUMERS, 'The policy applies to that entry without a handler call'],
   missingKeyTable: [
     DURABILITY,
@@ -64,6 +65,7 @@ export const EXCEPTIONS = {
   expiredAtSink: [CONSUMERS, 'By default, a failure stops the run and nothing expires.'],
   seekWaitsForCalls: [CONSUMERS, 'After `seek()`, no call starts until the calls in flight have settled'],
   retrySlots: [CONSUMERS, 'get at most half of the slots'],
+  sharedRateLimit: [CONSUMERS, 'the retries of a failing key use it up too.'],
   retryAfterPausesRun: [SINKS, 'With `concurrency`, the pause applies to every'],
 
   // ---- a call may fail, or start late
@@ -77,6 +79,7 @@ export const EXCEPTIONS = {
   // ---- health() may pass or fail
   aheadOfFollower: ['docs/reference/semantics.md', 'The consumer waits and counts as stalled, so `health()` fails.'],
   retryingKeys: [CONSUMERS_GUIDE, 'So is one in which some keys fail while others succeed'],
+  missedEntries: [CONSUMERS, 'the time before them keeps counting until a call succeeds'],
   rejectionLimit: [CONSUMERS_GUIDE, 'After ten rejected entries in a row'],
 
   // ---- the pino transport

@@ -77,6 +77,8 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   readonly refusedInRow = new Set<Message | undefined>()
   /** How many entries it has delivered, given up or reported as lost. */
   settled = 0
+  /** The runs that have not settled, including those of closed handles. */
+  readonly runs = new Set<{ life: number }>()
 
   readonly #service: Service
   /** The calls of `forwardToHttp()` whose requests are on their way, by request body. */
@@ -195,8 +197,10 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
       this.#resetRejections()
       if (this.isConcurrent) this.#allowForLostHint()
       this.#beginRun()
+      const run = { life: this.#service.life }
+      this.runs.add(run)
       try {
-        return await this.#run(handle)
+        return await this.#run(handle).finally(() => this.runs.delete(run))
       } catch (error) {
         if (this.handle !== handle) return this.#failedWhileStopping(error as WalError)
         this.#recover(handle, error as WalError)

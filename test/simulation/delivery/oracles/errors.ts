@@ -64,7 +64,8 @@ function explainsRejection(
   }
 }
 
-function explainsFailure(service: Service, { plan, runStartedAt, timeoutMs }: Consumer, error: WalError): boolean {
+function explainsFailure(service: Service, consumer: Consumer, error: WalError): boolean {
+  const { plan, runStartedAt, timeoutMs } = consumer
   // An entry that becomes undecodable while it is retried runs out of attempts with the error of its last call.
   const hasBadDecoder = allows('undecodableEntry', service.badDecoder.until > runStartedAt)
   const stopsAtFailedCall = hasBadDecoder || allows('stopPolicy', plan.policy === 'stop')
@@ -90,6 +91,11 @@ function explainsFailure(service: Service, { plan, runStartedAt, timeoutMs }: Co
       return allows('truncationIntoDamage', service.cutAt >= runStartedAt && service.damagedUntil > runStartedAt)
     case 'WAL_BACKPRESSURE':
       return plan.appends === true && service.cutAt >= runStartedAt
+    case 'WAL_CONSUMER_ACTIVE': {
+      // An append to a full disk is the only thing here that an abort does not end.
+      const mayAwaitAppend = Boolean(plan.deadLetter || plan.appends) && service.wasDiskFull()
+      return allows('unsettledRun', mayAwaitAppend && [...consumer.runs].some(({ life }) => life === service.life))
+    }
     default:
       return false
   }

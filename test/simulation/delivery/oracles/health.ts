@@ -65,6 +65,11 @@ function failsWhileStuck(consumer: Consumer): void {
   consumer.on('reply', (_call, { status }) => (isFailing = status !== 200))
   consumer.on('giveUp', (_message, error) => (isExpiry(error) ? onRemoval() : (idleAt = clock.now)))
   consumer.on('lost', onRemoval)
+  // Once the calls from before a seek() have settled, the run passes the entries that its filter excludes.
+  consumer.on('reply', ({ startedAt }) => {
+    const hasWaited = consumer.isConcurrent && startedAt <= consumer.runStartedAt
+    if (allows('seekWaitsForCalls', hasWaited && consumer.plan.filter !== undefined)) idleAt = clock.now
+  })
 
   consumer.on('sample', sample => {
     const { owed, complaints, info } = sample
@@ -103,11 +108,18 @@ function reportsOnlyCurrentRetries(consumer: Consumer): void {
 }
 
 function passesWhileWell(consumer: Consumer): void {
+  let missedAt = -Infinity
+  consumer.on('giveUp', (_message, error) => isExpiry(error) && (missedAt = clock.now))
+  consumer.on('lost', () => (missedAt = clock.now))
+
   consumer.on('sample', sample => {
     const [complaint] = sample.complaints
     if (complaint === undefined || consumer.handle === undefined) return
     if (allows('aheadOfFollower', isAheadOfLog(consumer))) return
     if (allows('rejectionLimit', mayBeAtRejectionLimit(consumer))) return
+    const hasJustMissed = since(missedAt) < STALL_MS + (consumer.plan.options.lingerMs ?? 0)
+    const mayStall = hasJustMissed && missedAt >= consumer.deliveredAt
+    if (allows('missedEntries', mayStall && kindOf(complaint) === 'stalled')) return
 
     const isWorking = sample.owed.length === 0 || since(consumer.progressAt) < SAMPLE_INTERVAL_MS
     const calmMs = since(consumer.troubleAt, consumer.faultAt, consumer.runStartedAt)

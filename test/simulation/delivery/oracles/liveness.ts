@@ -80,6 +80,10 @@ function neverStalls(consumer: Consumer): void {
   const { sink } = consumer
   let excusedAt = 0
   onUnknownWork(consumer, () => (excusedAt = clock.now))
+  consumer.on('reply', ({ messages }, { status }) => {
+    const hasWastedPermit = sink.has('rate') && status !== 429 && messages.some(message => sink.blocks(message))
+    if (allows('sharedRateLimit', consumer.isConcurrent && hasWastedPermit)) excusedAt = clock.now
+  })
 
   consumer.on('sample', sample => {
     if (!sample.mustProgress) excusedAt = clock.now

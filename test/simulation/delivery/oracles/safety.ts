@@ -100,6 +100,8 @@ function givesUpOnlyWhatFails(service: Service, consumer: Consumer): void {
     const isUndecodable = error.code === 'WAL_INVALID_ENTRY' && isInBadBatch
     if (allows('undecodableEntry', isUndecodable)) return
     if (!failedAlone.has(message)) consumer.alarm('safety:given-up-untried', `entry ${message.index}`)
+    // The decoder has changed since the call.
+    if (allows('undecodableEntry', service.isUndecodable(message))) return
 
     const times = consumer.rejectionsInRow
     times.push(clock.now)
