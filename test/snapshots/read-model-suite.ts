@@ -1,11 +1,13 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, expect, it, vi } from 'vitest'
+import { repairWal } from '../../src/admin/index.js'
 import { followWal, json, type ReadableWal, type ReadModelOptions, readModel, type Wal } from '../../src/index.js'
 import { shareWal } from '../../src/shared/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
+import { closeAfterEach, directory, type LogOptions, openLog } from '../helpers/open-log.js'
 import { CAN_SHARE } from '../helpers/platform.js'
+import { flipBit } from '../helpers/small-log.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { turns, walError } from '../helpers/waiting.js'
 
@@ -184,6 +186,54 @@ export function readModelSuite(connect: (path: string) => Database): void {
     expect(await walError(view.catchUp(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
   })
 
+  it('continues after reset() only if it has applied exactly the entries before the next index', async () => {
+    const wal = await open()
+    const [behind, current] = [sums(wal, { file: 'behind.db' }), sums(wal)]
+    await fill(wal, 5)
+    await behind.catchUp()
+    await fill(wal, 5)
+    await current.catchUp()
+
+    await wal.reset(11)
+    await fill(wal, 2)
+    expect(await current.current()).toBe(12)
+    expect(await walError(behind.catchUp(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
+    expect(await sums(wal, { file: 'new.db', from: 'start' }).current()).toBe(2)
+
+    await wal.reset(12)
+    await fill(wal, 5)
+    expect(await walError(current.catchUp(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'after' })
+  })
+
+  it('misses no entry that follows a reset() below the startIndex', async () => {
+    const wal = await open({ startIndex: 1000 })
+    await fill(wal, 3)
+    await wal.reset(500)
+    await fill(wal, 4)
+    expect(await sums(wal).current()).toBe(4)
+
+    await wal.truncateBefore(502)
+    expect(await walError(sums(wal, { file: 'new.db' }).catchUp(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
+  })
+
+  it('passes the gap of a salvage only with skipGaps, and refuses a database that has the lost entry', async () => {
+    const fs = new SimulatedFileSystem()
+    const damaged = await open({}, fs)
+    for (const data of [1, 20_202_020, 300]) await damaged.append(data, { key: 'k' })
+    await sums(damaged, { file: 'old.db' }).catchUp()
+    const { path } = damaged.segments()[0]!
+    await damaged.close()
+    flipBit(fs, path, fs.contents(path).indexOf('20202020'))
+    await repairWal(directory, { strategy: 'salvage', dryRun: false, output: '/repaired', fileSystem: fs })
+
+    const wal = await open({ directory: '/repaired' }, fs)
+    await wal.append(4000, { key: 'k' })
+    expect(await walError(sums(wal).catchUp(), 'WAL_CORRUPT')).toMatchObject({ kind: 'gap' })
+    expect(await sums(wal, { skipGaps: true }).current()).toBe(4301)
+    const old = sums(wal, { file: 'old.db', skipGaps: true })
+    expect(await walError(old.catchUp(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'after' })
+  })
+
   it('passes a deletion to apply, and skips the erased entries', async () => {
     const wal = await open()
     await fill(wal, 10)
@@ -218,11 +268,11 @@ export function readModelSuite(connect: (path: string) => Database): void {
   })
 
   it.runIf(CAN_SHARE)('reads its own writes on a shared log and on a follower', async () => {
-    const directory = join(root, 'log')
-    const owner = track(await shareWal(directory, { encoding }))
+    const path = join(root, 'log')
+    const owner = track(await shareWal(path, { encoding }))
     await fill(owner, 1)
-    const worker = track(await shareWal(directory, { encoding }))
-    const views = [sums(owner), sums(worker), sums(track(await followWal(directory, { encoding })))]
+    const worker = track(await shareWal(path, { encoding }))
+    const views = [sums(owner), sums(worker), sums(track(await followWal(path, { encoding })))]
     for (let i = 0; i < 12; i++) {
       const { version } = await fill(i % 2 ? owner : worker, 1)
       expect(await views[i % 3]!.current()).toBe(version)
