@@ -58,7 +58,8 @@ groups:
         annotations:
           summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} has growing lag'
           runbook: 'docs/operations/runbook.md#a-consumer-has-stopped'
-      # Limit this rule to the logs in which you delete keys, as in {log="customers"}. Others need no compact().
+      # A log without deletions or compact() has no such gauge. If a log deletes entries that need no erasure, leave it
+      # out, as in {log!="documents"}.
       # The gauge starts at 0 in each process, so the rule looks back across restarts and changes of owner. If each
       # instance has its own log, add `instance` to the labels.
       - alert: WalrusErasureOverdue

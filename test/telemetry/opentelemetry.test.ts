@@ -40,6 +40,7 @@ describe('exportTo() of walrus-wal/opentelemetry', () => {
     const mailer = wal.consumer('mailer')
     await mailer.checkpoint(1)
     await mailer.close()
+    await wal.compact()
     await new Promise(setImmediate)
     const collected = await collect()
     const of = (name: string) => collected.get(name)?.dataPoints.map(({ attributes, value }) => ({ attributes, value }))
