@@ -15,6 +15,34 @@ const OVERHEAD_BYTES = 96
 /** Less dead space than this is not worth a run. */
 const MIN_DEAD_BYTES = 65_536
 
+/** For each log, the keys whose appends are held back, and the end of the fold that holds them. */
+const holdsByLog = new WeakMap<object, Map<string, Promise<void>>>()
+
+/**
+ * Await this before each append or deletion. A fold needs a moment at which its key has no append in flight, and this
+ * makes one. It waits only after a fold has lost a race, and then for a few commits.
+ */
+export function yieldToFold(wal: object, key: string): Promise<void> | undefined {
+  return holdsByLog.get(wal)?.get(key)
+}
+
+/** Makes yieldToFold() wait until the returned function is called. Does nothing if another fold holds the key. */
+function holdAppends(wal: object, key: string): (() => void) | undefined {
+  const holds = holdsByLog.get(wal) ?? new Map<string, Promise<void>>()
+  holdsByLog.set(wal, holds)
+  if (holds.has(key)) return undefined
+
+  let release!: () => void
+  const released = new Promise<void>(resolve => {
+    release = resolve
+  })
+  holds.set(key, released)
+  return () => {
+    holds.delete(key)
+    release()
+  }
+}
+
 /** Returns the entries of a key. A read fails if a fold overtakes it, so this starts again. */
 export async function readKey<In, Out>(wal: Wal<Out, In>, key: string): Promise<Entry<Out>[]> {
   for (;;) {
@@ -30,13 +58,14 @@ export async function readKey<In, Out>(wal: Wal<Out, In>, key: string): Promise<
 /**
  * Atomically replaces the entries of a key with `merge(entries)`. Entries that arrive meanwhile are appended again
  * behind those, so `merge` runs once. Resolves with false, and changes nothing, if the key was deleted or replaced
- * meanwhile, or stayed too busy.
+ * meanwhile, or stayed too busy with appends that do not use yieldToFold().
  */
 export async function fold<In, Out extends In>(
   wal: Wal<Out, In>,
   key: string,
   merge: Merge<Out, In>,
 ): Promise<boolean> {
+  let release: (() => void) | undefined
   try {
     const entries = await wal.replay({ key, copy: true }).toArray()
     if (entries.length === 0) return true
@@ -61,12 +90,15 @@ export async function fold<In, Out extends In>(
         return true
       } catch (error) {
         if ((error as WalError).code !== 'WAL_WRONG_EXPECTED_VERSION') throw error
+        release ??= holdAppends(wal, key)
       }
     }
     return false
   } catch (error) {
     if ((error as WalError).code === 'WAL_TRUNCATED') return false
     throw error
+  } finally {
+    release?.()
   }
 }
 

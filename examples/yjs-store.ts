@@ -1,7 +1,7 @@
 // Stores Yjs documents, one key for each. The disk space follows the size of the documents, not the number of edits.
 import { type Entry, openWal } from 'walrus-wal'
 import * as Y from 'yjs'
-import { fold, readKey, reclaim } from './reclaim.js'
+import { fold, readKey, reclaim, yieldToFold } from './reclaim.js'
 
 /** A document is folded after this many updates, which keeps loading it fast. */
 const FOLD_AFTER = 100
@@ -26,11 +26,15 @@ export async function openDocuments(directory: string) {
     /** Resolves once the update is durable. Acknowledge it to the client after that. */
     async store(name: string, update: Uint8Array): Promise<void> {
       Y.decodeUpdate(update) // Throws for a malformed update, which would make every later load fail.
+      await yieldToFold(wal, name)
       const { version } = await wal.appendBatch([update], { key: name })
       if (version % FOLD_AFTER === 0) await fold(wal, name, merge)
     },
 
-    delete: (name: string) => wal.deleteKey(name, ''),
+    async delete(name: string): Promise<void> {
+      await yieldToFold(wal, name) // Or it could overtake an earlier store().
+      await wal.deleteKey(name, '')
+    },
 
     /** Call this on a schedule, such as hourly. */
     reclaim: () => reclaim(wal, merge),

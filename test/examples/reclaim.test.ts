@@ -1,6 +1,6 @@
 import { readFileSync } from 'node:fs'
 import { expect, it, vi } from 'vitest'
-import { fold, readKey, reclaim } from '../../examples/reclaim.js'
+import { fold, readKey, reclaim, yieldToFold } from '../../examples/reclaim.js'
 import type { Entry, Wal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
@@ -31,6 +31,31 @@ it('folds a key that gets entries during every merge, and keeps them', async () 
     expect(await fold(wal, 'k', slowMerge)).toBe(true)
   }
   expect((await wal.replay({ key: 'k' }).toArray()).map(({ data }) => data)).toEqual(['012', '3'])
+})
+
+it.each([
+  ['yield to it', true],
+  ['do not yield', false],
+])('keeps the order of appends that never pause during a fold, and %s', async (_, yields) => {
+  const wal = await open()
+  await wal.append('0,', { key: 'k' })
+  const appends: Promise<unknown>[] = []
+  const appendNext = async (n: number) => {
+    if (yields) await yieldToFold(wal, 'k')
+    return wal.append(`${n},`, { key: 'k' })
+  }
+
+  // Every attempt finds an append in flight, unless that is held back.
+  const appendEntries = wal.appendEntries.bind(wal)
+  vi.spyOn(wal, 'appendEntries').mockImplementation(async entries => {
+    appends.push(appendNext(appends.length + 1))
+    await Promise.resolve()
+    return appendEntries(entries)
+  })
+  expect(await fold(wal, 'k', join)).toBe(yields)
+
+  await Promise.all([...appends, appendNext(appends.length + 1)])
+  expect(await read(wal, 'k')).toBe(Array.from({ length: appends.length + 2 }, (_, n) => `${n},`).join(''))
 })
 
 it.each([false, true])(
