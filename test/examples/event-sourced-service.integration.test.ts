@@ -284,10 +284,12 @@ it('answers a refused call with 503 and Retry-After, and does not log it', async
   const program = `
     import { shareWal } from 'walrus-wal/shared'
     import { listen } from './seats-server.js'
-    const serve = () => ({ seats: () => new Promise(() => {}) })
+    const taken = Promise.withResolvers()
+    const serve = () => ({ seats: () => new Promise(() => taken.resolve(true)) })
     const wal = await shareWal('log', { serve, maxRunningCalls: 1, timeoutMs: 3000 })
     listen(wal, wal)
-    wal.call('seats').catch(() => {})
+    // A stall of this process can get the first call refused too.
+    while (!(await Promise.race([taken.promise, wal.call('seats').catch(() => false)]))) {}
     const response = await fetch('http://127.0.0.1:' + process.env.PORT + '/seats')
     console.log(response.status, response.headers.get('retry-after'), await response.text())
     process.exit()`
