@@ -3,6 +3,7 @@ import { describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { range } from '../contract/fixture.js'
 import { type Received, startSink } from '../http/sink.js'
+import { Random } from '../simulation/random.js'
 import { numbersOf } from './app.js'
 import { openTransport, sortedNumbersOf, until } from './in-process.js'
 
@@ -63,6 +64,17 @@ describe('a refused line', () => {
     expect(sortedNumbersOf(sink.stored)).toEqual(range(4, 8))
   })
 
+  it.each([
+    ['at random', (random: Random) => random.chance(0.5)],
+    ['in turns', (_: Random, request: number) => request % 2 === 0],
+  ])('is rarely skipped if a broken gateway gets half of the requests %s', async (_, isBroken) => {
+    const [sink, random] = [await startSink(), new Random(1)]
+    sink.answer = () => (isBroken(random, sink.requests.length) ? 400 : 204)
+    const transport = await openTransport({ url: sink.url, chunkMaxEntries: 1 })
+    await transport.log(1, 300)
+    await until(() => sink.stored.length >= 290)
+  })
+
   it('takes the evidence for an adopted buffer from the lines of its own', async () => {
     const [fs, sink] = [new SimulatedFileSystem(), await startSink(refusing(n => n <= 4))]
     const [first, second] = [await openTransport({ url: sink.url }, fs), await openTransport({ url: sink.url }, fs)]
@@ -112,6 +124,17 @@ describe('an exit', () => {
     await transport.log(1, 7)
     await transport.exit()
     expect(transport.reports).toEqual(['walrus-wal/pino: unsent lines remain in the buffer (7 lines)'])
+  })
+
+  it('counts the buffers that it has no time to adopt', async () => {
+    const [fs, sink] = [new SimulatedFileSystem(), await startSink(() => undefined)]
+    const transports = []
+    for (const lines of [1, 2, 4, 8]) {
+      transports.push(await openTransport({ url: sink.url }, fs))
+      await transports.at(-1)!.log(1, lines)
+    }
+    for (const transport of transports) await transport.exit()
+    expect(transports.at(-1)!.count('remain in the buffer')).toBe(15)
   })
 })
 

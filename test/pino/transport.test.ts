@@ -1,9 +1,11 @@
 // Real pino in child processes. These tests are in the unit tier because it runs on every supported Node.js.
 import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
+import { rootCertificates } from 'node:tls'
 import { expect, it, vi } from 'vitest'
 import { openWal, text } from '../../src/index.js'
 import transport from '../../src/pino/index.js'
+import { resolveOptions } from '../../src/pino/options.js'
 import { startTransport } from '../../src/pino/transport.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { range } from '../contract/fixture.js'
@@ -49,18 +51,30 @@ it('does not show a key that is passed as tls', async () => {
   await expect(starting).rejects.toThrow(/^Option 'tls' must be an object(?!.*BEGIN)/)
 })
 
-it('takes the first write in time for an early exit if the disk hangs', async () => {
-  const [clock, fileSystem] = [new ManualClock(), new SimulatedFileSystem()]
-  vi.spyOn(fileSystem, 'lock').mockReturnValue(new Promise(() => {}))
-  let isWritten = false
-  void startTransport({ directory: '/logs', url: 'http://127.0.0.1/' }, { clock, fileSystem, print() {} }).then(
-    stream => stream.write('line\n', () => (isWritten = true)),
-  )
-
-  // pino throws after 9 s, and the worker needs some of them to load.
-  for (; clock.monotonic() < 8000; clock.advance(100)) await setImmediate()
-  expect(isWritten).toBe(true)
+it('refuses a damaged certificate in tls.ca, also behind an intact one', async () => {
+  const intact = `# A comment\n${rootCertificates[0]}\n`
+  const withCa = (ca: string) => ({ directory: 'unused', url: 'https://127.0.0.1/', tls: { ca } })
+  expect(() => resolveOptions(withCa(intact + intact))).not.toThrow()
+  for (const ca of [intact.slice(0, 500), intact + intact.replace(/\n.{64}/, ''), intact.replaceAll('\n', '\\n')])
+    await walError(transport(withCa(ca)), 'WAL_INVALID_OPTION')
 })
+
+it.each([0, 6000])(
+  'takes the first write in time for an early exit if the disk hangs and loading took %i ms',
+  async loadMs => {
+    const [clock, fileSystem] = [new ManualClock(), new SimulatedFileSystem()]
+    vi.spyOn(fileSystem, 'lock').mockReturnValue(new Promise(() => {}))
+    let isWritten = false
+    void startTransport(
+      { directory: '/logs', url: 'http://127.0.0.1/' },
+      { clock, fileSystem, loadMs, print() {} },
+    ).then(stream => stream.write('line\n', () => (isWritten = true)))
+
+    // pino throws after 9 s.
+    for (; loadMs + clock.monotonic() < 8800; clock.advance(100)) await setImmediate()
+    expect(isWritten).toBe(true)
+  },
+)
 
 it.each([
   { url: 'http://127.0.0.1/' },

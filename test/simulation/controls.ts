@@ -200,10 +200,26 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'a refused line is skipped without a witness',
     file: 'src/pino/refusals.ts',
-    from: 'if (index < this.#witness) return',
-    to: 'return',
+    from: 'if (index < this.#witness)',
+    to: 'if (true)',
     scenario: 'pino-gateway-refuses-everything',
     alarm: 'safety:line-lost-without-evidence',
+  },
+  {
+    name: 'a process does not learn of the refusals of the one before it',
+    file: 'src/pino/refusals.ts',
+    from: 'this.#suspects = config.suspects',
+    to: '',
+    scenario: 'pino-short-jobs-behind-a-firewall',
+    alarm: 'liveness:short-jobs-blocked',
+  },
+  {
+    name: 'an exit waits for an adopted line that has no witness',
+    file: 'src/pino/forwarder.ts',
+    from: 'sink.isFinal && this.#onStuck()',
+    to: 'undefined',
+    scenario: 'pino-short-jobs-behind-a-firewall',
+    alarm: 'liveness:short-jobs-wait',
   },
   {
     name: 'an abandoned buffer is not adopted',

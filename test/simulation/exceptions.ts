@@ -90,6 +90,7 @@ export const EXCEPTIONS = {
     SINKS,
     'So does a sink that starts to refuse everything while a refused backlog is being skipped.',
   ],
+  pinoShortExit: [SINKS, 'needs time for six requests within one process'],
   pinoStalledFlush: [SINKS, 'If the buffer cannot be written (see below), it calls back without an error'],
 } as const satisfies Record<string, readonly [file: string, sentence: string]>
 

@@ -4,7 +4,7 @@ import { clock, MINUTE, never, SECOND, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'
 import { type Request, serveHttp } from '../world/network.js'
 import { type Reply, Sink } from '../world/sink.js'
-import { checkDelivery, checkExit, checkWork } from './oracles.js'
+import { checkDelivery, checkExit, checkJobs, checkWork, type Job } from './oracles.js'
 import { generatePlan, type Plan, type Step } from './plan.js'
 import { type Line, Process } from './process.js'
 
@@ -12,6 +12,8 @@ const DIRECTORY = '/logs'
 /** The last process logs until no other line has been sent for this long. */
 const QUIET_MS = 90 * SECOND
 const MAX_RECOVERY_MS = 30 * MINUTE
+const JOBS = 10
+const UNUSED = { isFlushed: false, arrivals: 1 }
 
 /** The pino transport, without pino and its worker thread. */
 export const pino: Application<Plan> = {
@@ -57,21 +59,14 @@ class World {
       await this.#take(step)
     }
 
-    // One process must then deliver what all the others have left.
     for (const process of [...this.#running.keys()]) await this.#exit(process)
     await sleep(Math.max(0, this.#healsAt - clock.now))
-    const healedAt = (this.#backlogSentAt = clock.now)
-    const first = this.#lines.length
-    while (clock.now - this.#backlogSentAt < QUIET_MS || this.#lines.slice(-1).some(line => this.#sink.blocks(line))) {
-      if (clock.now - healedAt > MAX_RECOVERY_MS) return this.#run.alarm('liveness:backlog-never-ends')
-      await this.#log(0, 1)
-      await sleep(6 * SECOND)
+    if (!(await this.#recover())) return
+    if (this.#plan.jobPauseMs !== undefined) {
+      await this.#runJobs(this.#plan.jobPauseMs)
+      if (!(await this.#recover())) return
     }
-    await sleep(MINUTE / 2)
-    await this.#exit(0)
 
-    const newest = this.#lines.at(-1)!
-    if (this.#lines.length > first && newest.arrivals === 0) this.#run.alarm('liveness:new-lines-wait')
     const history = {
       plan: this.#plan,
       lines: this.#lines,
@@ -83,6 +78,47 @@ class World {
     }
     checkDelivery(this.#run, history)
     checkWork(this.#run, history)
+  }
+
+  /** One process must deliver what all the others have left. Resolves to false if it does not come to an end. */
+  async #recover(): Promise<boolean> {
+    const healedAt = (this.#backlogSentAt = clock.now)
+    while (clock.now - this.#backlogSentAt < QUIET_MS || this.#lines.slice(-1).some(line => this.#sink.blocks(line))) {
+      if (clock.now - healedAt > MAX_RECOVERY_MS) {
+        this.#run.alarm('liveness:backlog-never-ends')
+        return false
+      }
+      await this.#log(0, 1)
+      await sleep(6 * SECOND)
+    }
+    await sleep(MINUTE / 2)
+    await this.#exit(0)
+
+    if (this.#lines.at(-1)!.arrivals === 0) this.#run.alarm('liveness:new-lines-wait')
+    return true
+  }
+
+  /** Two jobs overlap, and each ends with a line that the sink refuses, if there are such. The later ones log good lines. */
+  async #runJobs(pauseMs: number): Promise<void> {
+    const isBad = (id: number) => this.#sink.blocks({ id, key: undefined, createdAt: clock.now })
+    const every = this.#plan.traits?.find(trait => trait.kind === 'poison')?.every ?? 1
+    for (const process of [0, 1]) {
+      const untilBad = Array.from({ length: every }, (_, i) => isBad(this.#lines.length + i)).indexOf(true)
+      await this.#log(process, Math.max(1, untilBad + 1))
+    }
+    for (const process of [0, 1]) await this.#exit(process)
+
+    const jobs: Job[] = []
+    while (jobs.length < JOBS) {
+      await sleep(pauseMs)
+      // The id of a bad line is used up by one that is never logged.
+      if (isBad(this.#lines.length)) this.#lines.push({ ...this.#lines.at(-1)!, id: this.#lines.length, ...UNUSED })
+      await this.#log(0, 1)
+      const startedAt = clock.now
+      await this.#exit(0)
+      jobs.push({ line: this.#lines.at(-1)!, exitMs: clock.now - startedAt })
+    }
+    checkJobs(this.#run, this.#plan, jobs)
   }
 
   async #take(step: Step): Promise<void> {

@@ -16,6 +16,12 @@ interface History {
   seconds: number
 }
 
+/** A process that logs one good line and exits. */
+export interface Job {
+  line: Line
+  exitMs: number
+}
+
 const count = (plan: Plan, ...kinds: Step['kind'][]) => plan.steps.filter(({ kind }) => kinds.includes(kind)).length
 const outages = (plan: Plan, kind: string) =>
   plan.steps.filter(step => step.kind === 'outage' && step.fault.kind === kind).length
@@ -34,6 +40,18 @@ export function checkExit(run: Run, plan: Plan, lines: readonly Line[], exited: 
   const unsent = lines.find(line => line.writer === exited && line.arrivals === 0)
   if (unsent !== undefined && !exited.hasReported(/remain|skipped|dropped/))
     run.alarm('health:silent-exit', `line ${unsent.id}`)
+}
+
+/** After a series of short jobs in a healed world, which have found one refused line in each of two buffers. */
+export function checkJobs(run: Run, plan: Plan, jobs: readonly Job[]): void {
+  const { exitTimeoutMs = SECOND } = plan.options ?? {}
+  const requests = exitTimeoutMs / (plan.sinkLatencyMs ?? 1)
+  const isDiskFast = count(plan, 'damage') === 0 && (plan.diskLatencyMs ?? 0) <= 5
+  if (allows('pinoShortExit', requests < 6) || !isDiskFast) return
+
+  const { line, exitMs } = jobs.at(-1)!
+  if (line.arrivals === 0) run.alarm('liveness:short-jobs-blocked', `line ${line.id}`)
+  else if (exitMs >= Math.min(exitTimeoutMs, 8 * SECOND)) run.alarm('liveness:short-jobs-wait', `${exitMs} ms`)
 }
 
 /** After the world has healed and one process has had time to send everything. */

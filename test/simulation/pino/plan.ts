@@ -13,6 +13,8 @@ export interface Plan {
   /** Faults that the sink has for the whole run. */
   traits?: SinkFault[]
   steps: Step[]
+  /** Once everything is delivered, short jobs run with this pause between them. */
+  jobPauseMs?: number | undefined
 }
 
 /** A step that names a process starts it if it is not running. */
@@ -74,6 +76,7 @@ export function generatePlan(random: Random): Plan {
     forbids: random.maybe(0.25, true),
     traits,
     steps: Array.from({ length: 5 + random.below(25) }, step),
+    jobPauseMs: random.maybe(0.5, 1, 2 * SECOND, MINUTE),
   }
 }
 
