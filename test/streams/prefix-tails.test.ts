@@ -1,6 +1,6 @@
-import { promiseHooks } from 'node:v8'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { followWal, text, type Wal, type WalReader } from '../../src/index.js'
+import { BaseCursor } from '../../src/log/reading/base-cursor.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { range } from '../consumers/helpers.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
@@ -35,19 +35,20 @@ describe.each(['the writer', 'a follower'])('a tail with keyPrefix on %s', side 
         if (JSON.stringify(as === 'entries' ? data : String(data)).includes('payload')) received++
       }),
     )
-    await turns(5)
+    const wakeUps = vi.spyOn(BaseCursor.prototype, 'run')
+    onTestFinished(() => wakeUps.mockRestore())
+    await until(() => new Set(wakeUps.mock.contexts).size >= streams.length)
+    wakeUps.mockClear()
 
-    let promises = 0
-    const stop = promiseHooks.onInit(() => promises++)
     for (const tenant of range(1, 20)) {
       const arrived = new Promise(resolve => streams[tenant - 1]!.once('data', resolve))
       await wal.append('payload', { key: `${tenant}/orders` })
       await arrived
     }
-    stop()
+    // The tails of those 20 tenants, and the one cursor that reads the keys for all.
+    expect(new Set(wakeUps.mock.contexts).size).toBe(21)
     for (const stream of streams) stream.destroy()
     expect(received).toBe(20)
-    expect(promises / 20).toBeLessThan(streams.length)
     expect(reader.stats().cursors).toBe(0)
   })
 
