@@ -11,6 +11,7 @@ import { parseArgs } from 'node:util'
 
 const OUTPUT = 'build/soak'
 const PROGRAMS = ['crash', 'fuzz', 'kills', 'mutants']
+const MATRICES = ['loaders', 'streams', 'bundlers', 'runtimes', 'types']
 /** A job that runs this long has hung, and fails. */
 const JOB_TIMEOUT_MS = 20 * 60_000
 
@@ -35,7 +36,7 @@ const STEPS = {
     `node --single-threaded-gc build/crash/test/crash/main.js --minutes ${seconds / 60} --seed ${seed}`,
   corruption: () => seed => `node build/crash/test/crash/structure/main.js --count ${seconds * 100} --seed ${seed}`,
   fuzz: () => seed => `node build/fuzz/test/fuzz/main.js --minutes ${seconds / 60} --seed ${seed}`,
-  simulation: () => seed => `node scripts/simulate.mjs --minutes ${seconds / 60} --seed ${seed}`,
+  simulation: () => seed => `npm run --silent simulate -- --minutes ${seconds / 60} --seed ${seed}`,
   kill9: () => seed => `node build/kills/main.js log --rounds ${seconds * 2} --seed ${seed}`,
   drill: () => seed => `node build/kills/main.js archive --rounds ${seconds} --seed ${seed}`,
   consumers: () => seed => `node build/kills/main.js consumers --rounds ${Math.max(10, seconds)} --seed ${seed}`,
@@ -44,9 +45,17 @@ const STEPS = {
     const { MUTANTS } = await import(resolve('build/mutants/test/mutants/table.js'))
     return rotate(MUTANTS).map(({ name }) => `node build/mutants/test/mutants/main.js ${quote(name)}`)
   },
+  async controls() {
+    const { CONTROLS } = await import(resolve('build/crash/test/crash/controls.js'))
+    return rotate(CONTROLS).map(({ name }) => `node build/crash/test/crash/control.js ${quote(name)}`)
+  },
+  matrix: () => rotate(MATRICES).map(name => `node test/matrix/${name}.mjs`),
   tests: () => rotate(soakTestFiles()).map(path => `WALRUS_SOAK=1 npx vitest run ${path}`),
   // .ci/run covers the oldest and the newest version.
   versions: () => ['node22', 'node24'].map(name => `node test/matrix/runtimes.mjs --suites ${name}`),
+  macos: () => [
+    'bash test/platforms/node.sh macos node_modules/vitest/vitest.mjs run --project integration test/shared',
+  ],
   platforms: () => [runAs('arm64', 'tour.mjs'), runAs('armv7', 'tour.mjs'), runAs('s390x', 'big-endian.mjs')],
 }
 

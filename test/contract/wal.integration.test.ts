@@ -1,4 +1,5 @@
 import { describe } from 'vitest'
+import { IS_SOAK } from '../helpers/tier.js'
 import { SMALL, UNOPTIMIZED } from '../helpers/tuning.js'
 import { useTuning } from '../helpers/use-tuning.js'
 import { truncationOrderSuite } from './concurrent-truncation-suite.js'
@@ -14,7 +15,8 @@ describe.each([{ dsync: false }, { format: 'ndjson' }] as const)('simulated disk
   faultSuites(simulatedFixtures(options))
 })
 
-describe.each(['binary', 'ndjson'] as const)('%s', format => {
+// The suites above cover NDJSON with the default tuning.
+describe.each(IS_SOAK ? (['binary', 'ndjson'] as const) : (['binary'] as const))('%s', format => {
   describe('with many segments', () => {
     basicSuites(simulatedFixtures({ format, segmentMaxBytes: 5000, rotation: { maxEntries: 20 } }))
     streamSuites(simulatedFixtures({ format, segmentMaxBytes: 2000, rotation: { maxEntries: 50 } }))
@@ -31,7 +33,7 @@ describe.each(['binary', 'ndjson'] as const)('%s', format => {
   })
 })
 
-describe('small segments and buffers', () => {
+describe.runIf(IS_SOAK)('small segments and buffers', () => {
   useTuning(SMALL)
   basicSuites(simulatedFixtures({ segmentMaxBytes: 60_000 }))
 })

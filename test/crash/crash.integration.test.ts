@@ -1,42 +1,49 @@
+import { readFileSync } from 'node:fs'
 import { beforeAll, describe, expect, it } from 'vitest'
+import { fromRoot } from '../helpers/project.js'
+import { IS_SOAK } from '../helpers/tier.js'
 import { CONTROLS } from './controls.js'
 import { compileSimulation, runSimulation, TIMEOUT_MS } from './run.js'
+
+/** Outside the soak tier, each search tries this fraction of its states or faults. */
+const SAMPLE = IS_SOAK ? 1 : 1 / 4
+
+async function exploreCrashes(states: number, ...more: string[]): Promise<void> {
+  const args = ['--only', 'crash', '--states', `${states * SAMPLE}`, '--threads', '1', ...more]
+  expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(states * SAMPLE)
+}
+
+function injectFaults(...more: string[]): Promise<number> {
+  const args = ['--only', 'fault', '--stride', `${24 / SAMPLE}`, '--threads', '1', ...more]
+  return runSimulation('fault points tried', 'main.js', ...args)
+}
 
 describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   beforeAll(compileSimulation)
 
   it('keeps acknowledged entries after a power loss or kill at any operation', async () => {
-    // `npm run soak:crash` explores more.
-    const states = 2000
     // The unit tier uses seed 1.
-    const args = ['--only', 'crash', '--states', `${states}`, '--seed', '2']
-    expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(states)
+    await exploreCrashes(2000, '--seed', '2')
   })
 
   it('keeps key versions and producer sequences after a power loss or kill', async () => {
-    const args = ['--only', 'crash', '--workload', 'keys', '--policy', 'fsync', '--states', '1000', '--threads', '1']
-    expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(1000)
+    await exploreCrashes(1000, '--workload', 'keys', '--policy', 'fsync')
   })
 
   it('erases deleted entries and no others after a power loss or kill', async () => {
-    const args = ['--only', 'crash', '--workload', 'erase', '--policy', 'never', '--states', '1000', '--threads', '1']
-    expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(1000)
+    await exploreCrashes(1000, '--workload', 'erase', '--policy', 'never')
   })
 
   it('loads the states of a replay, and erases stored ones, after a power loss or kill', async () => {
-    const args = ['--only', 'crash', '--workload', 'states', '--policy', 'never', '--states', '500', '--threads', '1']
-    expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(500)
+    await exploreCrashes(500, '--workload', 'states', '--policy', 'never')
   })
 
   it('does the same after a full disk or an I/O error', async () => {
-    const args = ['--only', 'fault', '--workload', 'states', '--policy', 'always', '--stride', '24', '--threads', '1']
-    expect(await runSimulation('fault points tried', 'main.js', ...args)).toBeGreaterThan(100)
+    expect(await injectFaults('--workload', 'states', '--policy', 'always')).toBeGreaterThan(100 * SAMPLE)
   })
 
   it('keeps acknowledged entries after an I/O error, close() or abort at any operation', async () => {
-    expect(await runSimulation('fault points tried', 'main.js', '--only', 'fault', '--stride', '24')).toBeGreaterThan(
-      500,
-    )
+    expect(await injectFaults()).toBeGreaterThan(500 * SAMPLE)
   })
 
   it('returns the original data or a WalError after a bit flip', async () => {
@@ -45,7 +52,8 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
 
   it('returns no phantom entries from structurally corrupt files, and open agrees with verify', async () => {
     // `npm run soak:corruption` tries 100,000.
-    expect(await runSimulation('corrupt directories tried', 'structure/main.js', '--count', '300')).toBe(300)
+    const count = 400 * SAMPLE
+    expect(await runSimulation('corrupt directories tried', 'structure/main.js', '--count', `${count}`)).toBe(count)
   })
 
   it("ends a follower's scan of a dead writer whose watermark has an impossible index", async () => {
@@ -53,7 +61,14 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
     expect(await runSimulation('corrupt directories tried', 'structure/main.js', ...args)).toBe(1)
   })
 
-  it('detects every injected bug', async () => {
-    expect(await runSimulation('negative controls caught', 'control.js')).toBe(CONTROLS.length)
+  it.each(CONTROLS)('has a control that still matches the code: $name', ({ edits }) => {
+    for (const { file, from } of edits)
+      expect(readFileSync(fromRoot('build/crash', file), 'utf8').split(from).length - 1, from).toBe(1)
+  })
+
+  it('detects injected bugs', async () => {
+    // The soak step `controls` runs all of them.
+    const names = CONTROLS.slice(0, 3).map(({ name }) => name)
+    expect(await runSimulation('negative controls caught', 'control.js', ...names)).toBe(names.length)
   })
 })

@@ -12,8 +12,8 @@ beforeAll(async () => {
 })
 
 it.each([
-  ['memory,file,archive,jetstream', IS_SOAK ? 20 : 10, []],
-  ['kill', IS_SOAK ? 20 : 6, ['--mounts', '--full']],
+  ['memory,file,archive,jetstream', IS_SOAK ? 20 : 4, []],
+  ['kill', IS_SOAK ? 20 : 3, ['--mounts', '--full']],
 ])('random programs match the model on %s', { timeout: options.timeoutMs }, async (backends, logs, flags) => {
   const args = ['--backends', backends, '--logs', `${logs}`, '--seed', '100', ...flags]
   const { ended, output } = await runNode([fromRoot('build/fuzz/test/fuzz/main.js'), ...args], options)

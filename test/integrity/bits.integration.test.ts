@@ -30,16 +30,17 @@ const bitsOf = (image: Image, path: string) => (image.files.get(path)!.length - 
 describe('a bit flip after a clean shutdown', () => {
   it('in any commit gives WAL_CORRUPT and never a wrong entry', async () => {
     const image = await closedImage()
+    const step = IS_SOAK ? 1 : 5
     let bits = 0
     for (const path of image.segments) {
       const { rejected } = await sweep(
-        flips(image.files, path, HEADER_BYTES, image.files.get(path)!.length),
+        flips(image.files, path, HEADER_BYTES, image.files.get(path)!.length, step),
         image,
         assertRejected,
       )
       bits += rejected
     }
-    expect(bits).toBe(image.segments.reduce((sum, path) => sum + bitsOf(image, path), 0))
+    expect(bits).toBe(image.segments.reduce((sum, path) => sum + Math.ceil(bitsOf(image, path) / step), 0))
     console.log(`bit flips detected in commits: ${bits}`)
   })
 

@@ -6,7 +6,7 @@ import { closedImage, type Files, fillThreeSegments, killedImage, restore, withB
 import { checkOutcome, type Outcome, sweep } from './outcome.js'
 
 /** Odd, so that every bit position is covered. */
-const STRIDE = IS_SOAK ? 1 : 5
+const STRIDE = IS_SOAK ? 1 : 17
 
 const NEWLINE = 10
 
@@ -42,7 +42,7 @@ describe('an NDJSON log', () => {
     const image = await closedImage(fill, 'ndjson')
     let bits = 0
     for (const path of image.segments) bits += (await sweep(flips(image.files, path), image, assertRejected)).rejected
-    expect(bits).toBeGreaterThan(2000)
+    expect(bits * STRIDE).toBeGreaterThan(10_000)
     console.log(`bit flips detected in NDJSON segments: ${bits}`)
   })
 

@@ -3,11 +3,12 @@ import { describe, expect, it } from 'vitest'
 import { repairWal, verifyWal } from '../../src/admin/index.js'
 import { directory, openBytes } from '../helpers/open-log.js'
 import { readAll } from '../helpers/small-log.js'
+import { IS_SOAK } from '../helpers/tier.js'
 import { closedImage, type Files, type Image, killedImage, restore, withFile } from './image.js'
 import { checkOutcome } from './outcome.js'
 
 const seed = Number(process.env['WALRUS_FUZZ_SEED'] ?? 20261122)
-const numRuns = Number(process.env['WALRUS_FUZZ_RUNS'] ?? 250)
+const numRuns = Number(process.env['WALRUS_FUZZ_RUNS'] ?? (IS_SOAK ? 1000 : 80))
 const MEBIBYTE = 1 << 20
 
 interface Mutation {

@@ -1,24 +1,21 @@
 import { beforeAll, expect, it } from 'vitest'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, projectRoot } from '../helpers/project.js'
-import { IS_SOAK } from '../helpers/tier.js'
 
-const TIMEOUT_MS = (IS_SOAK ? 60 : 15) * 60_000
+const TIMEOUT_MS = 15 * 60_000
 
 beforeAll(assertBuildIsFresh)
 
-// The soak tier adds the versions between the oldest and the newest.
+// The words after a matrix select its cases. The soak step `matrix` runs every case of every matrix.
 it.each([
-  ['bundlers'],
-  ['loaders'],
-  ['streams'],
+  ['bundlers', 'esbuild', 'rolldown', 'bundle size'],
   ['runtimes', 'node20', 'nodelatest', 'bun', 'deno'],
   ['types', '5.0', '7.0'],
 ])(
   'the packed package passes the %s matrix',
-  async (matrix, ...versions) => {
+  async (matrix, ...cases) => {
     const options = { cwd: projectRoot, timeoutMs: TIMEOUT_MS }
-    const { ended, output } = await runNode([`test/matrix/${matrix}.mjs`, ...(IS_SOAK ? [] : versions)], options)
+    const { ended, output } = await runNode([`test/matrix/${matrix}.mjs`, ...cases], options)
     expect(ended, output).toBe(0)
     console.log(output.trim())
   },
