@@ -2,6 +2,8 @@ import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { repairWal, verifyWal } from '../../../src/admin/index.js'
+import { CallRunner } from '../../../src/calls/call-runner.js'
+import { encodeCall } from '../../../src/calls/messages.js'
 import { followWal, health, openWal, text, type Wal } from '../../../src/index.js'
 import { convertLog } from '../../../src/integrity/repair.js'
 import { readGauges } from '../../../src/telemetry/metrics/gauges.js'
@@ -54,6 +56,18 @@ describe.each(FORMATS)('producers behind a bad block (%s)', format => {
     expect((await wal.replay({ to: 4 }).toArray()).length).toBe(4)
 
     await expectRefused(await open(fs.kill()))
+  })
+
+  it('do not stop the functions of serve', async () => {
+    const { wal } = await setUp()
+    await wal.rotate()
+    await expectRefused(wal)
+
+    const timeoutMs = 60_000
+    const runner = await CallRunner.create({ serve: () => ({ add: () => wal.append('called') }) }, wal, timeoutMs)
+    const reply = await runner.run(encodeCall({ name: 'add', args: [], timeoutMs }), { bytes: 1000, name: 'the limit' })
+    expect(JSON.parse(reply)).toEqual({ value: 12 })
+    await runner.stop(timeoutMs)
   })
 
   it('are refused after a crash', async () => {
