@@ -1,3 +1,4 @@
+import { readFileSync } from 'node:fs'
 import { rolldown } from 'rolldown'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
@@ -21,6 +22,24 @@ async function bundleWith(names: string): Promise<string> {
 }
 
 beforeAll(() => assertBuildIsFresh())
+
+/** The files of dist/ and the built-in modules that importing a file of dist/ loads. */
+function loadedBy(file: string, loaded = new Set<string>()): Set<string> {
+  const source = readFileSync(fromRoot(`dist/${file}`), 'utf8')
+  for (const [, name] of source.matchAll(/^import .*from "(.+)";$/gm)) {
+    const isNewFile = name!.startsWith('./') && !loaded.has(name!)
+    loaded.add(name!)
+    if (isNewFile) loadedBy(name!, loaded)
+  }
+  return loaded
+}
+
+it.each(['index.js', 'shared.js'])('starts %s with four more files, and without the costly built-in modules', file => {
+  const loaded = [...loadedBy(file)]
+  expect(loaded).toContain('./core.js')
+  expect(loaded.filter(name => name.startsWith('./')).length).toBeLessThanOrEqual(4)
+  expect(loaded.filter(name => /^node:(crypto|fs|stream|zlib)$/.test(name))).toEqual([])
+})
 
 describe('tree shaking', () => {
   // lines() also needs WalError and option validation.
