@@ -85,6 +85,15 @@ test('does not return an older state to a caller that joins a read in progress',
   expect([(await first).version, (await second).version]).toEqual([1, 2])
 })
 
+test('does not fetch the entries of a key by index if the first ones are gone', async () => {
+  const { wal, store } = await setup()
+  for (const id of ['1', '2', '3']) await wal.append({ id }, { key: 'a' })
+  await wal.truncateBefore(2)
+  const getAll = vi.spyOn(internalsOf(wal)!.log, 'getAll')
+  await walError(store.load('a'), 'WAL_TRUNCATED')
+  expect(getAll).not.toHaveBeenCalled()
+})
+
 test('withholds an empty result until its state is committed', async () => {
   const { wal, store } = await setup()
   wal.setDisk('held')
