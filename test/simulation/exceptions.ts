@@ -40,6 +40,7 @@ export const EXCEPTIONS = {
   failedOnLost: [TYPES, 'and otherwise the run rejects.'],
   storageError: [CONSUMERS, 'can be retried, but stop the run instead of causing a skip or a dead letter.'],
   unsettledRun: ['docs/reference/errors.md', 'long as a handler call or a dead letter is pending.'],
+  unsyncedReserve: [DURABILITY, 'The reserve is not synced, so a power loss soon after it was written can free it'],
   undecodableEntry: [CONSUMERS, 'The policy applies to that entry without a handler call'],
   missingKeyTable: [
     DURABILITY,

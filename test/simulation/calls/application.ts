@@ -156,7 +156,8 @@ class Service {
     const member: Member | undefined = this.#random.pick(...this.#available())
     if (member === undefined) return
     const { calls } = this.#history
-    const call: Call = { id: calls.length + 1, calledAt: clock.now, caller: member.number }
+    const greetedAt = () => member.process.greetedAt
+    const call: Call = { id: calls.length + 1, calledAt: clock.now, caller: member.number, greetedAt }
     calls.push(call)
     this.#unsettled.set(call, member)
 

@@ -6,6 +6,8 @@ export interface Call {
   readonly calledAt: number
   /** The number of the process that made it. */
   readonly caller: number
+  /** When that process was last greeted by an owner. */
+  greetedAt(): number
   startedAt?: number
   endedAt?: number
   /** `'ok'` or an error code. Missing if the caller was killed first. */

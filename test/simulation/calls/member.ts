@@ -74,8 +74,8 @@ export class Member {
       if (this.running.size >= maxRunningCalls) this.#run.alarm('safety:too-many-running')
       if (id < (lastIds.get(call.caller) ?? 0)) this.#run.alarm('safety:start-order', `call ${id}`)
 
-      // The second third is for reconnecting, and for computing that delays the caller's process too.
-      const waitedMs = clock.now - Math.max(call.calledAt, ownerSince)
+      // All processes share one clock here, so the owner's computing delays the caller too. The second third is for that.
+      const waitedMs = clock.now - Math.max(call.calledAt, call.greetedAt())
       const hasBlockedCaller = history.had(['stall'], call.calledAt, clock.now) || history.hasHiddenQueue
       const hasFrozenGreeting = history.had(['freeze'], ownerSince, ownerSince + timeoutMs)
       if (waitedMs > (2 * timeoutMs) / 3 && !allows('waitCountsFromSending', hasBlockedCaller || hasFrozenGreeting))

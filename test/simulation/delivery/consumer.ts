@@ -178,7 +178,11 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
   seek(index: number): void {
     this.#trace('seeks', index)
-    this.ledger.waive('seek', this.#service.model.between(0, index - 1))
+    const { model } = this.#service
+    this.ledger.waive('seek', model.between(0, index - 1))
+    // The log can have committed an entry whose append has not resolved yet.
+    for (let skipped = this.log.firstIndex; skipped < index; skipped++)
+      if (!model.byIndex.has(skipped)) model.withMessageAt(skipped, message => this.ledger.waive('seek', [message]))
     this.ledger.allowRepeats('seek')
     this.#service.fullReads++
     this.#beginRun()

@@ -78,6 +78,10 @@ export class Service extends EventEmitter<ServiceEvents> {
   /** How often the operator's steps had a reason to read the whole log. */
   fullReads = 1
   readonly damages: { lastIndex: number; until: number; isCompressed: boolean }[] = []
+  /** Set from a power loss until the log is open again. */
+  hasLostPower = false
+  /** Set if the disk became full in that time. */
+  mayLackReserve = false
   badDecoder = { every: 1, until: -Infinity }
   #lifecycle: Promise<unknown> = Promise.resolve()
   #isInspecting = false
@@ -146,6 +150,7 @@ export class Service extends EventEmitter<ServiceEvents> {
     const common = { encoding: this.#encoding(), fileSystem: this.disk.fileSystem, logger: this.#logger() }
     this.wal = await this.#open('open', () => openWal(this.directory, { ...plan.wal, ...common }))
     run.trace('open', this.directory, this.wal.firstIndex, this.wal.lastIndex)
+    this.hasLostPower = false
     this.emit('open', survivingIndex)
     await this.#learnSurvivors()
 
@@ -197,6 +202,7 @@ export class Service extends EventEmitter<ServiceEvents> {
       consumer.ledger.allowRepeats('crash')
     }
     this.disk.crash(how, seed)
+    this.hasLostPower = how === 'crash'
 
     await sleep(SECOND)
     await this.start(survivingIndex)

@@ -1,5 +1,6 @@
 import { copyWal } from '../../../src/admin/index.js'
 import { json, openWal } from '../../../src/index.js'
+import { allows } from '../exceptions.js'
 import { after, clock, MINUTE, SECOND, sleep } from '../time.js'
 import type { Place } from '../world/disk.js'
 import type { Payload } from './model.js'
@@ -191,7 +192,11 @@ export function stepsOf(service: Service): Steps {
     // ---- the machine
 
     clockStep: ({ byMs }) => (clock.skewMs += byMs),
-    diskFull: ({ freeBytes, forMs }) => disk.fill(freeBytes, endOf(forMs)),
+
+    diskFull({ freeBytes, forMs }) {
+      service.mayLackReserve ||= allows('unsyncedReserve', service.hasLostPower)
+      disk.fill(freeBytes, endOf(forMs))
+    },
 
     badSector: whileUp(({ fraction, forMs }) => {
       const place = damage(fraction, endOf(forMs))

@@ -34,6 +34,8 @@ export class Process implements OperatingSystem {
   readonly fileSystem: FileSystem
   isDead = false
   frozenUntil = -Infinity
+  /** When it received the first bytes on its latest connection. */
+  greetedAt = -Infinity
   readonly #machine: Machine
   readonly #sockets: SimulatedSocket[] = []
   readonly #locks = new Set<{ release(): Promise<void> }>()
@@ -66,6 +68,7 @@ export class Process implements OperatingSystem {
     if (!listener?.isOpen || listener.process.isDead) return undefined
 
     const [own, theirs] = [this.#newSocket(), listener.process.#newSocket()]
+    own.once('data', () => (this.greetedAt = clock.now))
     own.peer = theirs
     theirs.peer = own
     theirs.receive(() => listener.accept(theirs as unknown as Socket))

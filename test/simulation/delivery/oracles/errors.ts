@@ -36,7 +36,7 @@ function explainsRejection(
       // The default reserve exists for these calls. A restored or copied log has had no chance to create one.
       const usesReserve = ['open', 'truncateBefore'].includes(name) && !reserveBytes && service.directory === '/log'
       const isFull = service.wasDiskFull(startedAt) || allows('pausedLog', retention?.maxBytes !== undefined)
-      return isFull && !usesReserve
+      return isFull && (!usesReserve || service.mayLackReserve)
     }
     case 'WAL_IO':
     case 'WAL_CORRUPT': {
@@ -83,7 +83,7 @@ function explainsFailure(service: Service, consumer: Consumer, error: WalError):
     case 'WAL_INVALID_ENTRY':
       return hasBadDecoder
     case 'WAL_NO_SPACE': {
-      const hasNoReserve = plan.isOnFollower || service.plan.wal.reserveBytes !== undefined
+      const hasNoReserve = plan.isOnFollower || service.plan.wal.reserveBytes !== undefined || service.mayLackReserve
       const checkpointFails = allows('fullDisk', Boolean(hasNoReserve) && service.wasDiskFull(runStartedAt))
       return checkpointFails || allows('storageError', plan.appends === true)
     }

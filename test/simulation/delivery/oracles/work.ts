@@ -99,13 +99,23 @@ function dropsOnlyWhatAWriteNeeds(service: Service): void {
 
 function readsInProportion(service: Service): void {
   const { disk, model, consumers } = service
+  const HEADER_BYTES = 8192
+  const firstReadBytes = () => Math.min(model.bytes, 256 * 1024)
+
   // A run that starts reads ahead of its checkpoint.
   let readAheadBytes = 0
-  for (const consumer of consumers) consumer.on('run', () => (readAheadBytes += Math.min(model.bytes, 256 * 1024)))
+  for (const consumer of consumers) consumer.on('run', () => (readAheadBytes += firstReadBytes()))
+
+  // These costs are fixed, so they get no factor.
+  let fixedBytes = 0
+  // It takes the first read of a key to notice that retention has deleted its start.
+  service.on('rejection', (_, { code, key }) => code === 'WAL_TRUNCATED' && key && (fixedBytes += firstReadBytes()))
+  // However few entries a segment has, compression copies its header, and a follower reads that and the one before it.
+  service.on('open', () => service.wal.on('rotate', () => (fixedBytes += 4 * HEADER_BYTES)))
 
   service.on('rest', () => {
     const neededBytes = model.bytes * (service.fullReads + consumers.length) + readAheadBytes + 200_000
-    if (disk.segmentBytesRead > 8 * neededBytes)
+    if (disk.segmentBytesRead > 8 * neededBytes + fixedBytes)
       service.run.alarm('work:read-amplification', `read ${disk.segmentBytesRead} bytes for ${model.bytes} appended`)
   })
 }
