@@ -1,6 +1,8 @@
 import { randomBytes } from 'node:crypto'
 import { describe, expect, it } from 'vitest'
 import { backupWal, inspectWal, repairWal, trimWal, verifyWal } from '../../src/admin/index.js'
+import { resize } from '../../src/core/tuning.js'
+import { bytes, followWal } from '../../src/index.js'
 import { compressed, isGzip } from '../helpers/compressed.js'
 import { type BytesWal, directory, openBytes } from '../helpers/open-log.js'
 import { readAll } from '../helpers/small-log.js'
@@ -107,6 +109,42 @@ describe.each(['binary', 'ndjson'] as const)('compressed segments (%s)', format 
     expect(kept.filter(({ index, data }) => image.entries[index - 1]!.data !== data)).toEqual([])
     expect(kept.length).toBeGreaterThanOrEqual(82 - 12)
     expect(wal.lastIndex).toBe(82)
+  })
+
+  it.each([
+    ['first block', 'corrupt'],
+    ['first block', 'unreadable'],
+    ['end', 'corrupt'],
+    ['end', 'unreadable'],
+  ] as const)('do not keep the log from opening if their %s is %s after the first 4 KiB', async (where, how) => {
+    const fillWithNoise = async (wal: BytesWal) => {
+      for (let i = 0; i < 40; i++) await wal.append(randomBytes(750).toString('base64'))
+      await wal.rotate()
+      await wal.append('intact')
+    }
+    const restoreTuning = resize({ compressedBlockBytes: 16 << 10 })
+    const image = await withSealedCompressed(await closedImage(fillWithNoise, format)).finally(restoreTuning)
+    const path = image.segments[0]!
+    const stored = Buffer.from(image.files.get(path)!)
+    const start = where === 'end' ? stored.length - 4096 : 4096
+    if (how === 'corrupt') stored.fill(0, start, start + 4096)
+
+    const fileSystem = await restore(withFile(image.files, path, stored))
+    fileSystem.failNth(1, {
+      sticky: true,
+      filter: ({ kind, path: read, position = 0, length = 0 }) =>
+        how === 'unreadable' &&
+        kind === 'read' &&
+        read === path &&
+        position < start + 4096 &&
+        position + length > start,
+    })
+    await using wal = await openBytes(fileSystem)
+    await using follower = await followWal(directory, { fileSystem, encoding: bytes() })
+    expect(String((await follower.get(41))!.data)).toBe('intact')
+    expect(await wal.append('next')).toBe(42)
+    await expect(readAll(wal)).rejects.toMatchObject({ code: how === 'corrupt' ? 'WAL_CORRUPT' : 'WAL_IO' })
+    expect((await verifyWal(directory, { fileSystem })).ok).toBe(false)
   })
 
   it('are never taken for the active segment if all later files are lost', async () => {

@@ -50,8 +50,7 @@ export const EXCEPTIONS = {
     DURABILITY,
     'The next segment records the loss, so those calls, `health()` and verification fail until',
   ],
-  damagedHeader: [DURABILITY, 'the first 16 KiB and the block table at the end of the file count as its header.'],
-  truncationIntoDamage: [DURABILITY, 'into the damaged segment can fail the log with `WAL_FAILED`.'],
+  damagedHeader: [DURABILITY, "The log may not open if the block hits a segment's header, which is in the first 4 KiB"],
   damagedEntry: [DURABILITY, 'A forward read delivers the entries up to the damaged commit, and then fails.'],
 
   // ---- work may wait

@@ -22,6 +22,8 @@ export const FOOTER_BYTES = EMPTY_MEMBER_BYTES + FOOTER_DATA_BYTES
 const MAX_BLOCK_BYTES = 1 << 15
 /** Not zero, which would look like preallocated space and could pass for the end of the content. */
 const CORRUPT_FILL = 0xff
+/** zlib returns no output with an error, so `inflateStart` shortens its input in steps of this size. */
+const SALVAGE_STEP_BYTES = 64
 
 /** Where the blocks of a compressed segment are. */
 export interface BlockTable {
@@ -142,10 +144,28 @@ export function inflateMember(member: Buffer, length: number): Buffer {
     const block = builtin('zlib').inflateRawSync(deflated, outputOf(length))
     if (block.length === length) return block
   } catch (error) {
-    // Running out of memory, for example, says nothing about the data.
-    if (!/^(Z_DATA_ERROR|Z_BUF_ERROR|ERR_BUFFER_TOO_LARGE)$/.test((error as { code?: string }).code ?? '')) throw error
+    if (!isInvalidData(error)) throw error
   }
   return Buffer.alloc(length, CORRUPT_FILL)
+}
+
+/** Decompresses the first bytes of a file, up to the end of the first block or to shortly before any corruption. */
+export function inflateStart(start: Buffer): Buffer {
+  const { inflateRawSync, constants } = builtin('zlib')
+  const options = { finishFlush: constants.Z_SYNC_FLUSH, maxOutputLength: MAX_BLOCK_BYTES }
+  for (let end = start.length; end > MEMBER_HEADER_BYTES; end -= SALVAGE_STEP_BYTES) {
+    try {
+      return inflateRawSync(start.subarray(MEMBER_HEADER_BYTES, end), options)
+    } catch (error) {
+      if (!isInvalidData(error)) throw error
+    }
+  }
+  return Buffer.alloc(0)
+}
+
+/** Running out of memory, for example, says nothing about the data. */
+function isInvalidData(error: unknown): boolean {
+  return /^(Z_DATA_ERROR|Z_BUF_ERROR|ERR_BUFFER_TOO_LARGE)$/.test((error as { code?: string }).code ?? '')
 }
 
 /** Options that make zlib allocate one output buffer and stop if the input expands to more than `length` bytes. */

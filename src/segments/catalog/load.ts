@@ -1,5 +1,5 @@
 import { assertLittleEndian } from '../../codec/byte-order.js'
-import { startsUncompressed } from '../../codec/compression/members.js'
+import { inflateStart, startsCompressed, startsUncompressed } from '../../codec/compression/members.js'
 import {
   type DurableWatermark,
   decodeManifest,
@@ -88,31 +88,54 @@ export async function readSegmentFiles(
   const files: SegmentFile[] = []
   for (const { name, id, firstIndex } of catalog.segments) {
     if (files.length > 0 && files.length % HEADERS_PER_TURN === 0) await nextTurn()
-    const file = readSegmentFile(fs, `${directory}/${name}`, format, buffer)
+    const file = readSegmentStart(fs, `${directory}/${name}`, format, buffer)
     const { path, header, contentStart, fileBytes, compressedBytes } = file
     files.push({ path, id, firstIndex, header, contentStart, fileBytes, compressedBytes })
   }
   return files
 }
 
-/** `buffer` is scratch space that can be reused across calls. */
-export function readSegmentFile(
-  fs: FileSystem,
-  path: string,
-  format: Format,
-  buffer: Buffer = Buffer.alloc(format.headerBytes),
-): Omit<SegmentFile, 'id' | 'firstIndex'> {
-  const readStart = (file: File) => buffer.subarray(0, readFullySync(file, buffer, buffer.length, 0))
+type FileFacts = Omit<SegmentFile, 'id' | 'firstIndex'>
+
+/** Reads the header and the size of a segment. */
+export function readSegmentFile(fs: FileSystem, path: string, format: Format): FileFacts {
   const stored = fs.openSync(path)
   try {
-    const start = readStart(stored)
-    const file = startsUncompressed(start) ? stored : decompressingSync(stored)
-    const { header, contentStart } = decodeHeader(path, format, file === stored ? start : readStart(file))
-    const compressedBytes = file instanceof CompressedFile ? file.storedBytes : undefined
-    return { path, header, contentStart, fileBytes: file.initialSize ?? file.sizeSync(), compressedBytes }
+    return describeFile(stored, path, format, readStart(stored, Buffer.alloc(format.headerBytes)))
   } finally {
     stored.closeSync()
   }
+}
+
+/**
+ * Like `readSegmentFile`, but needs only the first `format.headerBytes` of a compressed file too, so that a bad block
+ * elsewhere in it cannot keep the log from opening. Its `fileBytes` are then unknown. `buffer` is scratch space.
+ */
+export function readSegmentStart(fs: FileSystem, path: string, format: Format, buffer: Buffer): FileFacts {
+  const stored = fs.openSync(path)
+  try {
+    const start = readStart(stored, buffer)
+    const inflated = startsCompressed(start) ? inflateStart(start).subarray(0, format.headerBytes) : undefined
+    const found = inflated && format.decodeHeader(inflated)
+    if (found?.kind !== 'ok') return describeFile(stored, path, format, start)
+
+    const { header, contentStart } = found
+    return { path, header, contentStart, fileBytes: Infinity, compressedBytes: stored.initialSize ?? stored.sizeSync() }
+  } finally {
+    stored.closeSync()
+  }
+}
+
+function describeFile(stored: File, path: string, format: Format, start: Buffer): FileFacts {
+  const file = startsUncompressed(start) ? stored : decompressingSync(stored)
+  const headerBytes = file === stored ? start : readStart(file, Buffer.alloc(format.headerBytes))
+  const { header, contentStart } = decodeHeader(path, format, headerBytes)
+  const compressedBytes = file instanceof CompressedFile ? file.storedBytes : undefined
+  return { path, header, contentStart, fileBytes: file.initialSize ?? file.sizeSync(), compressedBytes }
+}
+
+function readStart(file: File, buffer: Buffer): Buffer {
+  return buffer.subarray(0, readFullySync(file, buffer, buffer.length, 0))
 }
 
 /** Throws WAL_CORRUPT or WAL_UNSUPPORTED_VERSION. */

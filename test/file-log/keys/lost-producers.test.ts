@@ -172,7 +172,7 @@ describe('producers behind a block that gives EIO', () => {
     expect(await sequences(wal)).toEqual({ import: 20 })
   })
 
-  it('are kept by failing a truncation', async () => {
+  it('are kept by refusing a truncation', async () => {
     const { fs } = await setUp()
     const first = await open(fs)
     await first.rotate()
@@ -182,7 +182,8 @@ describe('producers behind a block that gives EIO', () => {
 
     const wal = await open(fs)
     fs.failNth(1, { sticky: true, filter: operation => operation.kind === 'read' && operation.path === path })
-    await walError(wal.truncateAfter(20), 'WAL_FAILED')
+    await walError(wal.truncateAfter(20), 'WAL_IO')
+    expect(wal.status).toBe('open')
     expect(await sequences(await open(fs.kill()))).toEqual({ import: 21 })
   })
 })

@@ -1,7 +1,7 @@
 import { randomBytes } from 'node:crypto'
 import { gunzipSync } from 'node:zlib'
 import { describe, expect, it } from 'vitest'
-import { FOOTER_BYTES } from '../../../src/codec/compression/members.js'
+import { FOOTER_BYTES, inflateStart } from '../../../src/codec/compression/members.js'
 import { resize } from '../../../src/core/tuning.js'
 import { readFully, readFullySync } from '../../../src/file-system/transfer.js'
 import { CompressedFile } from '../../../src/segments/reading/compressed-file.js'
@@ -90,6 +90,13 @@ describe('a compressed segment', () => {
     stored.fill(0, memberOffset(stored, block), memberOffset(stored, block) + 100)
     const expected = Buffer.from(original).fill(0xff, block * BLOCK, (block + 1) * BLOCK)
     expect((await readRange(stored, 0, original.length)).equals(expected)).toBe(true)
+  })
+
+  it('yields its first bytes if corruption follows them', async () => {
+    const original = text(BLOCK)
+    const start = (await compressed(original)).subarray(0, 4096)
+    for (const fill of [0, 0x55, 0xff])
+      expect(inflateStart(Buffer.from(start).fill(fill, 1024)).subarray(0, 1024)).toEqual(original.subarray(0, 1024))
   })
 
   it('ends before a block that was cut off', async () => {

@@ -77,7 +77,7 @@ export class Service extends EventEmitter<ServiceEvents> {
   burstAt = -Infinity
   /** How often the operator's steps had a reason to read the whole log. */
   fullReads = 1
-  readonly damages: { lastIndex: number; until: number; isCompressed: boolean }[] = []
+  readonly damages: { lastIndex: number; until: number; isInHeader: boolean }[] = []
   /** Set from a power loss until the log is open again. */
   hasLostPower = false
   /** Set if the disk became full in that time. */

@@ -49,10 +49,11 @@ export function stepsOf(service: Service): Steps {
     const segment = sealed[Math.floor(fraction * sealed.length)]
     if (segment === undefined) return undefined
     service.run.trace('damage between', segment.firstIndex, 'and', segment.lastIndex)
-    service.damages.push({ lastIndex: segment.lastIndex, until, isCompressed: disk.isCompressed(segment.path!) })
-    // A log with a damaged segment header does not open at all.
+    // A log with a damaged segment header does not open at all. In a small compressed file, that cannot be avoided.
     const entryBytes = 40 * (segment.lastIndex - segment.firstIndex + 1)
-    return { path: segment.path!, bytesBeforeEnd: Math.min(entryBytes, Math.floor(segment.bytes * 0.3)) }
+    const place = { path: segment.path!, bytesBeforeEnd: Math.min(entryBytes, Math.floor(segment.bytes * 0.3)) }
+    service.damages.push({ lastIndex: segment.lastIndex, until, isInHeader: disk.isInHeader(place) })
+    return place
   }
 
   return {
@@ -137,11 +138,6 @@ export function stepsOf(service: Service): Steps {
         const expected = ['WAL_INDEX_OUT_OF_RANGE']
         if (await service.attempt('truncateAfter', () => wal.truncateAfter(index), expected)) model.truncateAfter(index)
         service.cutAt = clock.now
-        if (wal.status !== 'failed') return
-
-        for (const { ledger } of consumers) ledger.allowRepeats('failedCheckpoint')
-        await service.stop({ drains: false })
-        await service.start()
       }),
 
     backup: whileUp(backup),

@@ -3,6 +3,7 @@ import { Random } from '../random.js'
 import { after, clock, never, productTimers, sleep } from '../time.js'
 
 const SECTOR_BYTES = 512
+const HEADER_BYTES = 4096
 
 export interface Place {
   path: string
@@ -46,8 +47,9 @@ export class Disk {
     })
   }
 
-  isCompressed(path: string): boolean {
-    return this.#contents(path)?.subarray(0, 2).toString('hex') === '1f8b'
+  isInHeader(place: Place): boolean {
+    const contents = this.#contents(place.path)
+    return contents !== undefined && positionIn(contents, place) < HEADER_BYTES
   }
 
   /** Reads of this sector fail with EIO. */

@@ -45,7 +45,7 @@ function explainsRejection(
       if (name === 'open')
         return allows(
           'damagedHeader',
-          service.damages.some(({ isCompressed }) => isCompressed),
+          service.damages.some(({ isInHeader, until }) => isInHeader && until > startedAt),
         )
       return allows('damagedEntry', name !== 'close')
     }
@@ -54,8 +54,6 @@ function explainsRejection(
     case 'WAL_TRUNCATED':
       // A command cannot load a key whose first entries retention has deleted.
       return wasCut || name === 'command' || (name === 'backup' && service.truncatedBefore > 0)
-    case 'WAL_FAILED':
-      return allows('truncationIntoDamage', wasCut && service.damagedUntil > startedAt)
     case 'WAL_BACKPRESSURE':
     case 'WAL_INDEX_OUT_OF_RANGE':
       return wasCut
@@ -87,8 +85,6 @@ function explainsFailure(service: Service, consumer: Consumer, error: WalError):
       const checkpointFails = allows('fullDisk', Boolean(hasNoReserve) && service.wasDiskFull(runStartedAt))
       return checkpointFails || allows('storageError', plan.appends === true)
     }
-    case 'WAL_FAILED':
-      return allows('truncationIntoDamage', service.cutAt >= runStartedAt && service.damagedUntil > runStartedAt)
     case 'WAL_BACKPRESSURE':
       return plan.appends === true && service.cutAt >= runStartedAt
     case 'WAL_CONSUMER_ACTIVE': {
