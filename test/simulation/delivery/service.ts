@@ -77,7 +77,10 @@ export class Service extends EventEmitter<ServiceEvents> {
   burstAt = -Infinity
   /** How often the operator's steps had a reason to read the whole log. */
   fullReads = 1
-  readonly damages: { lastIndex: number; until: number; isInHeader: boolean }[] = []
+  readonly damages: { path: string; lastIndex: number; until: number; isInHeader: boolean }[] = []
+  /** Set once `truncateAfter()` was called for an index in or before a damaged segment. */
+  hasCutIntoDamage = false
+  hasClockSteppedBack = false
   /** Set from a power loss until the log is open again. */
   hasLostPower = false
   /** Set if the disk became full in that time. */
@@ -108,9 +111,9 @@ export class Service extends EventEmitter<ServiceEvents> {
     return Math.max(-Infinity, ...this.damages.map(({ until }) => until))
   }
 
-  /** Whether a problem is the lasting result of a truncation or a recovery that met a damaged segment. */
+  /** Whether a problem is the lasting result of a truncation that met a damaged segment. */
   hasLostProducers(problem: string): boolean {
-    return this.damages.length > 0 && this.cutAt >= 0 && /producer sequences/i.test(problem)
+    return this.hasCutIntoDamage && /producer sequences/i.test(problem)
   }
 
   isUndecodable({ id }: Pick<Message, 'id'>): boolean {
@@ -254,7 +257,8 @@ export class Service extends EventEmitter<ServiceEvents> {
 
   #logger(): Logger {
     const ignore = () => {}
-    const trace = (fields: object, message: string) => this.run.trace('logged:', message, Object(fields).err?.message)
+    const trace = (fields: object, message: string) =>
+      this.run.trace('logged:', message, (Object(fields).err ?? Object(fields).error)?.message)
     return { debug: ignore, info: ignore, warn: trace, error: trace }
   }
 }

@@ -47,12 +47,14 @@ export function stepsOf(service: Service): Steps {
       .slice(0, -1)
       .filter(({ firstIndex, lastIndex }) => firstIndex <= lastIndex)
     const segment = sealed[Math.floor(fraction * sealed.length)]
-    if (segment === undefined) return undefined
+    // The repair of a second flip in a file would bring back the first.
+    const isFlipped = service.damages.some(({ path, until }) => path === segment?.path && until === Infinity)
+    if (segment === undefined || isFlipped) return undefined
     service.run.trace('damage between', segment.firstIndex, 'and', segment.lastIndex)
     // A log with a damaged segment header does not open at all. In a small compressed file, that cannot be avoided.
     const entryBytes = 40 * (segment.lastIndex - segment.firstIndex + 1)
     const place = { path: segment.path!, bytesBeforeEnd: Math.min(entryBytes, Math.floor(segment.bytes * 0.3)) }
-    service.damages.push({ lastIndex: segment.lastIndex, until, isInHeader: disk.isInHeader(place) })
+    service.damages.push({ path: place.path, lastIndex: segment.lastIndex, until, isInHeader: disk.isInHeader(place) })
     return place
   }
 
@@ -134,10 +136,14 @@ export function stepsOf(service: Service): Steps {
         service.run.trace('truncating after', index)
         service.fullReads++
         service.cutAt = Infinity
+        const startedAt = clock.now
         // Retention can pass the index while the call waits for its turn.
         const expected = ['WAL_INDEX_OUT_OF_RANGE']
         if (await service.attempt('truncateAfter', () => wal.truncateAfter(index), expected)) model.truncateAfter(index)
         service.cutAt = clock.now
+        service.hasCutIntoDamage ||= service.damages.some(
+          ({ until, lastIndex }) => until > startedAt && lastIndex > index,
+        )
       }),
 
     backup: whileUp(backup),
@@ -187,7 +193,10 @@ export function stepsOf(service: Service): Steps {
 
     // ---- the machine
 
-    clockStep: ({ byMs }) => (clock.skewMs += byMs),
+    clockStep({ byMs }) {
+      clock.skewMs += byMs
+      service.hasClockSteppedBack ||= byMs < 0
+    },
 
     diskFull({ freeBytes, forMs }) {
       service.mayLackReserve ||= allows('unsyncedReserve', service.hasLostPower)

@@ -47,6 +47,10 @@ export class Disk {
     })
   }
 
+  exists(path: string): boolean {
+    return this.#contents(path) !== undefined
+  }
+
   isInHeader(place: Place): boolean {
     const contents = this.#contents(place.path)
     return contents !== undefined && positionIn(contents, place) < HEADER_BYTES

@@ -41,7 +41,7 @@ function explainsRejection(
     case 'WAL_IO':
     case 'WAL_CORRUPT': {
       if (service.damagedUntil <= startedAt) return false
-      if (name === 'append') return allows('missingKeyTable', service.cutAt >= 0 || service.disk.fullUntil >= 0)
+      if (name === 'append') return allows('missingKeyTable', lacksKeyTable(service, startedAt))
       if (name === 'open')
         return allows(
           'damagedHeader',
@@ -60,6 +60,12 @@ function explainsRejection(
     default:
       return false
   }
+}
+
+/** Whether a segment that was damaged at this time has no key table. A power loss can also tear one. */
+function lacksKeyTable({ damages, disk, plan }: Service, at: number): boolean {
+  if (plan.steps.some(step => step.do === 'powerLoss' && step.at < at)) return true
+  return damages.some(({ path, until }) => until > at && !disk.exists(path.replace(/\.wal$/, '.keys')))
 }
 
 function explainsFailure(service: Service, consumer: Consumer, error: WalError): boolean {

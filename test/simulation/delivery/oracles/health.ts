@@ -15,7 +15,11 @@ export function watchHealth(service: Service): void {
     if (ok && service.wal.status !== 'open') service.run.alarm(`health:passes-while-${service.wal.status}`)
   })
   service.on('rest', ({ reasons }) => {
-    const reason = reasons.find(text => !allows('lostProducers', service.hasLostProducers(text)))
+    // The segment that records the loss also counts as corrupt.
+    const hasLostProducers = reasons.some(text => service.hasLostProducers(text))
+    const reason = reasons.find(
+      text => !allows('lostProducers', hasLostProducers && /producer sequences|has met corruption/.test(text)),
+    )
     if (reason !== undefined)
       service.run.alarm(`health:fails-after-healing:${withoutValues(reason).slice(0, 32)}`, reason)
   })

@@ -1,6 +1,6 @@
 // Nothing wrong is ever delivered, and nothing is lost or repeated without a cause.
 import { allows } from '../../exceptions.js'
-import { after, clock, MINUTE, since } from '../../time.js'
+import { after, clock, MINUTE, SECOND, since } from '../../time.js'
 import { type Consumer, isExpiry } from '../consumer.js'
 import type { Message } from '../model.js'
 import { FOLLOWER_POLL_MS, type Service } from '../service.js'
@@ -16,7 +16,7 @@ export function watchSafety(service: Service): void {
   for (const consumer of service.consumers) {
     deliversOnlyWhatTheLogHas(service, consumer)
     deliversInOrder(service, consumer)
-    repeatsNothing(consumer)
+    repeatsNothing(service, consumer)
     givesUpOnlyWhatFails(service, consumer)
     expiresExactlyTheOldEntries(consumer)
     losesOnlyWhatNothingHolds(service, consumer)
@@ -68,7 +68,7 @@ function deliversInOrder(service: Service, consumer: Consumer): void {
   })
 }
 
-function repeatsNothing(consumer: Consumer): void {
+function repeatsNothing(service: Service, consumer: Consumer): void {
   const { ledger } = consumer
   function check(message: Message, epoch?: number): void {
     const outcome = ledger.outcomeOf(message, epoch)
@@ -77,8 +77,12 @@ function repeatsNothing(consumer: Consumer): void {
       consumer.alarm(`safety:repeat-after-${outcome}`, `entry ${message.index}`)
   }
 
+  const expiredInRun = new Set<Message>()
+  consumer.on('run', () => expiredInRun.clear())
   consumer.on('giveUp', (message, error) => {
-    if (!allows('unorderedTimestamps', isExpiry(error) && clock.skewMs !== 0)) check(message)
+    const expiresAfterRestart = isExpiry(error) && !expiredInRun.has(message)
+    if (isExpiry(error)) expiredInRun.add(message)
+    if (!allows('unorderedTimestamps', expiresAfterRestart && service.hasClockSteppedBack)) check(message)
   })
   consumer.on('request', ({ messages, epoch }) => {
     for (const message of messages) check(message, epoch)
@@ -113,14 +117,26 @@ function givesUpOnlyWhatFails(service: Service, consumer: Consumer): void {
 
 function expiresExactlyTheOldEntries(consumer: Consumer): void {
   const { maxAgeMs = Infinity, wholeBatches } = consumer.plan.options
-  consumer.on('call', (_call, entries) => {
-    const expired = entries.filter(({ timestamp }) => Date.now() - timestamp > maxAgeMs + 1)
-    // A batch expires with its newest entry.
-    const mayBeMixed = allows('wholeBatches', wholeBatches === true && expired.length < entries.length)
-    if (expired.length > 0 && !mayBeMixed)
-      consumer.alarm('safety:expired-entry-delivered', `entry ${expired[0]!.index}`)
+  const DEAD_LETTER_WRITE_MS = 5 * SECOND
+  let expiredAt = -Infinity
+
+  consumer.on('call', ({ startedAt }, entries) => {
+    const now = Date.now()
+    const olderThan = (ageMs: number) => entries.filter(({ timestamp }) => now - timestamp > ageMs)
+    if (olderThan(maxAgeMs + 1).length === 0) return
+
+    // The event for an entry that was given up can follow the next call.
+    after(0, () => {
+      const followsWrite = allows('ageAtAttempt', consumer.plan.deadLetter !== undefined && expiredAt >= startedAt)
+      const expired = olderThan(maxAgeMs + (followsWrite ? DEAD_LETTER_WRITE_MS : 1))
+      // A batch expires with its newest entry.
+      const mayBeMixed = allows('wholeBatches', wholeBatches === true && expired.length < entries.length)
+      if (expired.length > 0 && !mayBeMixed)
+        consumer.alarm('safety:expired-entry-delivered', `entry ${expired[0]!.index}`)
+    })
   })
   consumer.on('giveUp', ({ index, timestamp, createdAt }, error) => {
+    if (isExpiry(error)) expiredAt = clock.now
     // The wall clock can step between the creation of a message and its append.
     const ageMs = Math.max(Date.now() - timestamp, since(createdAt))
     if (isExpiry(error) && ageMs < maxAgeMs - 1) consumer.alarm('safety:expired-early', `${index}`)
@@ -135,7 +151,9 @@ function losesOnlyWhatNothingHolds(service: Service, consumer: Consumer): void {
     if (last >= service.wal.firstIndex) consumer.alarm('safety:retained-entry-reported-lost', range)
 
     const settled = messages.filter(message => ledger.outcomeOf(message) !== undefined)
-    const mayOverlap = allows('lostRangeOfOneKey', consumer.isConcurrent)
+    const hasExpiredOutOfOrder = service.hasClockSteppedBack && consumer.plan.options.maxAgeMs !== undefined
+    const mayOverlap =
+      allows('lostRangeOfOneKey', consumer.isConcurrent) || allows('unorderedTimestamps', hasExpiredOutOfOrder)
     const isDeliveredInFull = settled.filter(message => ledger.outcomeOf(message) !== 'lost').length > last - first
     if (mayOverlap ? isDeliveredInFull : settled.length > 0) consumer.alarm('safety:settled-entry-reported-lost', range)
 
