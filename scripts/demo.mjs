@@ -8,7 +8,9 @@ const { build } = await import('rolldown')
 await build({
   input: 'examples/01-flights.ts',
   platform: 'node',
-  external: [/^(?!walrus-wal$|examples\/|[A-Za-z]:)[@\w]/, './load-readable-stream.cjs'],
+  // The example has `await using`, which Node.js parses only from version 24. The helper is in @oxc-project.
+  transform: { target: 'node20' },
+  external: [/^(?!walrus-wal$|@oxc-project\/|examples\/|[A-Za-z]:)[@\w]/, './load-readable-stream.cjs'],
   makeAbsoluteExternalsRelative: false,
   resolve: { alias: { 'walrus-wal': resolve('src/index.ts') } },
   output: { dir: 'build/demo', codeSplitting: false },

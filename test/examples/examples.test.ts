@@ -2,8 +2,8 @@ import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeAll, expect, it } from 'vitest'
 import { HAS_SQLITE } from '../helpers/platform.js'
-import { runNodeInTempDir } from '../helpers/process.js'
-import { fromRoot } from '../helpers/project.js'
+import { runNode, runNodeInTempDir } from '../helpers/process.js'
+import { fromRoot, projectRoot } from '../helpers/project.js'
 import { compileExamples } from './compile.js'
 
 const examples = readdirSync(fromRoot('examples')).filter(name => /^\d.*\.ts$/.test(name))
@@ -27,7 +27,13 @@ it('lists every example in the README', () => {
   expect(examples.filter(name => !readme.includes(`(${name})`))).toEqual([])
 })
 
-const runnable = examples.filter(name => !needServer.includes(name) && (HAS_SQLITE || !name.includes('sqlite')))
+it('runs the first example with npm start', async () => {
+  const { ended, output } = await runNode(['scripts/demo.mjs'], { cwd: projectRoot, timeoutMs: 100_000 })
+  expect(ended, output).toBe(0)
+})
+
+const others = examples.filter(name => name !== '01-flights.ts')
+const runnable = others.filter(name => !needServer.includes(name) && (HAS_SQLITE || !name.includes('sqlite')))
 it.each(runnable)('%s passes its own assertions', async name => {
   const { ended, output } = await runNodeInTempDir([join(compiled, name.replace(/\.ts$/, '.js'))], 100_000)
   expect(ended, output).toBe(0)
