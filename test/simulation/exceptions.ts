@@ -66,6 +66,7 @@ export const EXCEPTIONS = {
   expiredAtSink: [CONSUMERS, 'By default, a failure stops the run and nothing expires.'],
   seekWaitsForCalls: [CONSUMERS, 'After `seek()`, no call starts until the calls in flight have settled'],
   retrySlots: [CONSUMERS, 'get at most half of the slots'],
+  onlySlot: [CONSUMERS, 'With `concurrency: 1`, each call that hangs delays every key.'],
   sharedRateLimit: [CONSUMERS, 'the retries of a failing key use it up too.'],
   retryAfterPausesRun: [SINKS, 'With `concurrency`, the pause applies to every'],
 

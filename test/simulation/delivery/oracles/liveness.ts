@@ -109,7 +109,11 @@ function neverCrawls(service: Service, consumer: Consumer): void {
     if (window === undefined)
       return void (window = { startedAt: clock.now, settled: consumer.settled, backlog, possible: 0 })
 
-    window.possible += SAMPLE_INTERVAL_MS * entriesPerMs(service, consumer)
+    const isSlotHeld =
+      consumer.sink.has('hang') &&
+      [...consumer.inFlight].some(call => call.messages.some(item => consumer.sink.blocks(item)))
+    if (!allows('onlySlot', consumer.plan.options.concurrency === 1 && isSlotHeld))
+      window.possible += SAMPLE_INTERVAL_MS * entriesPerMs(service, consumer)
     if (since(window.startedAt) < 4 * MINUTE + 2 * consumer.longestPauseMs) return
     const settled = consumer.settled - window.settled
     const detail = `settled ${settled} of ${Math.round(window.possible)} possible, ${describe(sample)}`
