@@ -33,6 +33,10 @@ describe('documentation links', () => {
     expect(errors.filter(error => error !== undefined)).toEqual([])
   })
 
+  it('have no code in subheadings, because the documentation site leaves it out of their anchors', () => {
+    expect(documents.flatMap(path => proseOf(readProjectFile(path)).match(/^##+ .*`.*/gm) ?? [])).toEqual([])
+  })
+
   it('detects a missing file or heading (control)', () => {
     expect(linksOf('[a](b.md#c) and [d](https://example.org) ![e](f.png)')).toEqual(['b.md#c', 'f.png'])
     expect(anchorsOf('## How to `read`, and [write](x.md)?')).toEqual(['how-to-read-and-write'])
