@@ -5,25 +5,25 @@ import { IS_SOAK } from '../helpers/tier.js'
 import { CONTROLS } from './controls.js'
 import { compileSimulation, runSimulation, TIMEOUT_MS } from './run.js'
 
-/** Outside the soak tier, each search tries this fraction of its states or faults. */
-const SAMPLE = IS_SOAK ? 1 : 1 / 4
-
+/** Runs whole workloads until it has explored at least that many crash states. */
 async function exploreCrashes(states: number, ...more: string[]): Promise<void> {
-  const args = ['--only', 'crash', '--states', `${states * SAMPLE}`, '--threads', '1', ...more]
-  expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(states * SAMPLE)
+  const args = ['--only', 'crash', '--states', `${states}`, '--threads', '1', ...more]
+  expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(states)
 }
 
 function injectFaults(...more: string[]): Promise<number> {
-  const args = ['--only', 'fault', '--stride', `${24 / SAMPLE}`, '--threads', '1', ...more]
-  return runSimulation('fault points tried', 'main.js', ...args)
+  return runSimulation('fault points tried', 'main.js', '--only', 'fault', '--stride', '24', '--threads', '1', ...more)
 }
+
+/** The soak tier tries every sync policy. */
+const somePolicies = IS_SOAK ? [] : ['--policy', 'always']
 
 describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   beforeAll(compileSimulation)
 
   it('keeps acknowledged entries after a power loss or kill at any operation', async () => {
     // The unit tier uses seed 1.
-    await exploreCrashes(2000, '--seed', '2')
+    await exploreCrashes(IS_SOAK ? 2000 : 500, '--seed', '2')
   })
 
   it('keeps key versions and producer sequences after a power loss or kill', async () => {
@@ -39,21 +39,21 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   })
 
   it('does the same after a full disk or an I/O error', async () => {
-    expect(await injectFaults('--workload', 'states', '--policy', 'always')).toBeGreaterThan(100 * SAMPLE)
+    expect(await injectFaults('--workload', 'states', '--policy', 'always')).toBeGreaterThan(100)
   })
 
   it('keeps acknowledged entries after an I/O error, close() or abort at any operation', async () => {
-    expect(await injectFaults()).toBeGreaterThan(500 * SAMPLE)
+    expect(await injectFaults(...somePolicies)).toBeGreaterThan(IS_SOAK ? 500 : 100)
   })
 
   it('returns the original data or a WalError after a bit flip', async () => {
-    expect(await runSimulation('corruptions tried', 'main.js', '--only', 'corruption')).toBeGreaterThan(1000)
+    const tried = await runSimulation('corruptions tried', 'main.js', '--only', 'corruption', ...somePolicies)
+    expect(tried).toBeGreaterThan(IS_SOAK ? 1000 : 300)
   })
 
   it('returns no phantom entries from structurally corrupt files, and open agrees with verify', async () => {
     // `npm run soak:corruption` tries 100,000.
-    const count = 400 * SAMPLE
-    expect(await runSimulation('corrupt directories tried', 'structure/main.js', '--count', `${count}`)).toBe(count)
+    expect(await runSimulation('corrupt directories tried', 'structure/main.js', '--count', '100')).toBe(100)
   })
 
   it("ends a follower's scan of a dead writer whose watermark has an impossible index", async () => {

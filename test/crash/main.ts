@@ -1,5 +1,6 @@
 import { parseArgs } from 'node:util'
 import { Worker } from 'node:worker_threads'
+import { Random } from '../../src/testing/simulation/random.js'
 import { Explorer } from './explorer.js'
 import { FaultLoop, type Injection } from './fault-loop.js'
 import { parsePath } from './path.js'
@@ -104,7 +105,7 @@ async function search(): Promise<boolean> {
 /** Yields workload and policy pairs with increasing seeds, until the time or the state count is reached. */
 function* plan(needsMore: () => boolean): Generator<Job, void> {
   for (let seed = firstSeed; ; seed++) {
-    for (const job of interleave([...round(seed)])) {
+    for (const job of interleave([...round(seed)], seed)) {
       if (isQuick && job.kind === 'crash' && !needsMore()) continue
       if (isQuick && seed > firstSeed && job.kind !== 'crash') continue
       yield job
@@ -113,10 +114,14 @@ function* plan(needsMore: () => boolean): Generator<Job, void> {
   }
 }
 
-/** Interleaves the jobs, so that a short run still samples many workloads and policies. */
-function interleave(jobs: readonly Job[]): Job[] {
+/**
+ * Interleaves the jobs, so that a short run still samples many workloads and policies. A run with a time limit may not
+ * finish a round, so its seed chooses where the round starts.
+ */
+function interleave(jobs: readonly Job[], seed: number): Job[] {
+  const start = isQuick ? 0 : new Random(seed).below(jobs.length)
   // Stepping by a prime larger than any factor of the length visits each job once.
-  return jobs.map((_, i) => jobs[(i * 7919) % jobs.length]!)
+  return jobs.map((_, i) => jobs[(start + i * 7919) % jobs.length]!)
 }
 
 function* round(seed: number): Generator<Job, void> {
