@@ -116,6 +116,7 @@ describe.each(['binary', 'ndjson'] as const)('compressed segments (%s)', format 
     ['first block', 'unreadable'],
     ['end', 'corrupt'],
     ['end', 'unreadable'],
+    ['end', 'missing'],
   ] as const)('do not keep the log from opening if their %s is %s after the first 4 KiB', async (where, how) => {
     const fillWithNoise = async (wal: BytesWal) => {
       for (let i = 0; i < 40; i++) await wal.append(randomBytes(750).toString('base64'))
@@ -129,7 +130,9 @@ describe.each(['binary', 'ndjson'] as const)('compressed segments (%s)', format 
     const start = where === 'end' ? stored.length - 4096 : 4096
     if (how === 'corrupt') stored.fill(0, start, start + 4096)
 
-    const fileSystem = await restore(withFile(image.files, path, stored))
+    const fileSystem = await restore(
+      withFile(image.files, path, how === 'missing' ? stored.subarray(0, start) : stored),
+    )
     fileSystem.failNth(1, {
       sticky: true,
       filter: ({ kind, path: read, position = 0, length = 0 }) =>
@@ -143,7 +146,11 @@ describe.each(['binary', 'ndjson'] as const)('compressed segments (%s)', format 
     await using follower = await followWal(directory, { fileSystem, encoding: bytes() })
     expect(String((await follower.get(41))!.data)).toBe('intact')
     expect(await wal.append('next')).toBe(42)
-    await expect(readAll(wal)).rejects.toMatchObject({ code: how === 'corrupt' ? 'WAL_CORRUPT' : 'WAL_IO' })
+
+    const error = { code: how === 'unreadable' ? 'WAL_IO' : 'WAL_CORRUPT' }
+    await expect(readAll(wal)).rejects.toMatchObject(error)
+    await expect(wal.backup('/backup')).rejects.toMatchObject(error)
+    await expect(backupWal(directory, '/other', { fileSystem })).rejects.toMatchObject(error)
     expect((await verifyWal(directory, { fileSystem })).ok).toBe(false)
   })
 
