@@ -45,13 +45,14 @@ export const EXCEPTIONS = {
   undecodableEntry: [CONSUMERS, 'The policy applies to that entry without a handler call'],
   missingKeyTable: [
     DURABILITY,
-    'A sealed segment is scanned too if a crash or a full disk has left it without a table.',
+    'A sealed segment is scanned too if a crash, a full disk or `truncateAfter()` has left it without a valid table.',
   ],
   lostProducers: [
     DURABILITY,
     'The next segment records the loss, so those calls, `health()` and verification fail until',
   ],
   damagedHeader: [DURABILITY, "The log may not open if the block hits a segment's header, which is in the first 4 KiB"],
+  failedFollower: [DURABILITY, 'A follower can then fail too, and must be opened again.'],
   damagedEntry: [DURABILITY, 'A forward read delivers the entries up to the damaged commit, and then fails.'],
 
   // ---- work may wait

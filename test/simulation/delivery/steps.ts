@@ -203,9 +203,17 @@ export function stepsOf(service: Service): Steps {
       disk.fill(freeBytes, endOf(forMs))
     },
 
-    badSector: whileUp(({ fraction, forMs }) => {
+    badSector: whileUp(async ({ fraction, forMs }) => {
       const place = damage(fraction, endOf(forMs))
-      if (place) disk.breakSector(place, endOf(forMs))
+      if (place === undefined) return
+      const record = service.damages.at(-1)!
+      disk.breakSector(place, record.until)
+
+      await sleep(record.until - clock.now)
+      if (!allows('failedFollower', record.isInHeader && service.follower?.status === 'failed')) return
+      record.until = Infinity
+      await restart({ drains: true })
+      record.until = clock.now
     }),
 
     flipBit: whileUp(async ({ fraction, forMs }) => {

@@ -62,9 +62,9 @@ function explainsRejection(
   }
 }
 
-/** Whether a segment that was damaged at this time has no key table. A power loss can also tear one. */
+/** Whether a segment that was damaged at this time has no key table. A power loss can tear one, and a cut outdate it. */
 function lacksKeyTable({ damages, disk, plan }: Service, at: number): boolean {
-  if (plan.steps.some(step => step.do === 'powerLoss' && step.at < at)) return true
+  if (plan.steps.some(step => ['powerLoss', 'truncateAfter'].includes(step.do) && step.at < at)) return true
   return damages.some(({ path, until }) => until > at && !disk.exists(path.replace(/\.wal$/, '.keys')))
 }
 
