@@ -123,6 +123,26 @@ describe('a damaged buffer', () => {
     expect(fs.contents(segmentIn(fs)).equals(damaged)).toBe(true)
   })
 
+  it('is reported if recovery discards its last write', async () => {
+    const [fs, sink] = [new SimulatedFileSystem(), await startSink(() => 503)]
+    const killed = await openTransport({ url: sink.url }, fs)
+    await killed.log(1)
+    const restarted = fs.kill()
+    const bytes = restarted.contents(segmentIn(restarted))
+    restarted.place(segmentIn(restarted), Buffer.concat([bytes, Buffer.alloc(100, 7)]))
+
+    const transport = await openTransport({ url: sink.url }, restarted)
+    await until(() => transport.hasReported('torn or corrupt last write discarded'))
+  })
+
+  it('is passed over although several others have bad sectors too', async () => {
+    const [fs, sink] = [new SimulatedFileSystem(), await startSink()]
+    fs.failNth(1, { sticky: true, filter: ({ path }) => /^\/logs(\/buffer-[2-4])?\/manifest$/.test(path) })
+
+    await (await openTransport({ url: sink.url }, fs)).log(1)
+    await until(() => sink.stored.length === 1)
+  })
+
   it('is passed over if it gives I/O errors, or is another kind of log', async () => {
     const [fs, sink] = [new SimulatedFileSystem(), await startSink()]
     for (const path of ['/logs', '/logs/buffer-2'])

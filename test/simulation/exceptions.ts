@@ -88,6 +88,7 @@ export const EXCEPTIONS = {
   // ---- the pino transport
   pinoFullBuffer: [SINKS, 'The buffer or the disk is full | The oldest lines are dropped'],
   pinoDamage: [SINKS, 'They are skipped, with the later lines that cannot be found without them'],
+  pinoUnreadableEnd: [SINKS, 'Lines that give EIO stay until a later line in their buffer can be read'],
   pinoMaxAge: [SINKS, 'Lines that have waited for longer are skipped without a request.'],
   pinoUnsteadySink: [
     SINKS,

@@ -64,9 +64,18 @@ export function checkDelivery(run: Run, history: History): void {
 
   const { maxBytes, maxAgeMs } = plan.options ?? {}
   const canFill = maxBytes !== undefined || count(plan, 'fill') > 0
+  const last = processes.at(-1)!
+  const hasUnreadableEnd = allows(
+    'pinoUnreadableEnd',
+    last.hasReported(/forwarding stopped.*EIO/) && last.hasReported(/remain/),
+  )
   const mayLoseAny =
+    hasUnreadableEnd ||
     allows('pinoFullBuffer', canFill && isAdmitted(/oldest lines dropped/)) ||
-    allows('pinoDamage', count(plan, 'damage') > 0 && hasReported(/corrupt lines|left aside|cannot open/)) ||
+    allows(
+      'pinoDamage',
+      count(plan, 'damage') > 0 && hasReported(/corrupt l(ines|ast write)|left aside|cannot open/),
+    ) ||
     allows('pinoMaxAge', maxAgeMs !== undefined && hasReported(/undelivered lines skipped/))
 
   const lost = missing.find(line => !line.hasEvidence)
@@ -83,8 +92,7 @@ export function checkDelivery(run: Run, history: History): void {
     if (reported < missing.length) run.alarm('health:losses-not-counted', `${reported} of ${missing.length}`)
   }
 
-  const last = processes.at(-1)!
-  if (last.hasReported(/remain/)) run.alarm('liveness:lines-remain', last.reports.at(-1))
+  if (last.hasReported(/remain/) && !hasUnreadableEnd) run.alarm('liveness:lines-remain', last.reports.at(-1))
 }
 
 export function checkWork(run: Run, { plan, lines, processes, peak, buffers, requests, seconds }: History): void {
