@@ -1,5 +1,5 @@
 // What happens to the entries that a run holds while its sink is down: they expire, or they leave the log.
-import { describe, expect, it, vi } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { internalsOf } from '../../src/core/internals.js'
 import type { ConsumerOptions, Entry, RunOptions } from '../../src/core/types.js'
 import { followWal, text } from '../../src/index.js'
@@ -343,6 +343,23 @@ describe('an entry that leaves the log', () => {
     await wal.compact({ upTo: await wal.deleteKey('acme', 'erased'), onProgress })
     await pass(0)
     expect([isErased, sink.calls.filter(([index]) => index === 1).length]).toEqual([true, 1])
+  })
+})
+
+describe('keys that fail together', () => {
+  it.each([
+    [{}, 180],
+    [{ jitter: false }, 200],
+  ])('with %j, wait %i ms instead of a maxDelayMs of 200', async (retry, delayMs) => {
+    const { wal, clock, delays, run } = await setup()
+    const random = vi.spyOn(Math, 'random').mockReturnValue(0.5)
+    onTestFinished(() => random.mockRestore())
+    await wal.appendEntries(['a', 'b'].map(key => ({ data: 'event', key })))
+    run({ concurrency: 4, retry: { ...retry, maxDelayMs: 200 } })
+    await until(() => delays.length === 2)
+    clock.advance(100)
+    await until(() => delays.length === 4)
+    expect(delays).toEqual([100, 100, delayMs, delayMs])
   })
 })
 

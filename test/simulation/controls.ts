@@ -138,6 +138,14 @@ export const CONTROLS: readonly Control[] = [
     alarm: 'health:passes-while-stuck',
   },
   {
+    name: 'keys retry in lockstep',
+    file: POLICY,
+    from: 'const LOCKSTEP_JITTER = 0.2',
+    to: 'const LOCKSTEP_JITTER = 0',
+    scenario: 'dead-key-takes-every-permit',
+    alarm: 'liveness:crawl',
+  },
+  {
     name: 'deleted entries count as progress',
     file: 'src/consumers/delivery-status.ts',
     from: 'if (failsAlone) return\n',
