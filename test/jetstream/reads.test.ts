@@ -1,5 +1,6 @@
 import { expect, it } from 'vitest'
 import { appendEach, collectData, range } from '../contract/fixture.js'
+import { expectSelectiveWakeUps } from '../streams/sleeping-tails.js'
 import { Gate, intercept, withoutDirectGets } from './connections.js'
 import { eventually, openFollower, openWriter, startServer, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
@@ -44,4 +45,11 @@ it('keeps reading a log while another log on the connection has stalled reads', 
   expect(gate.waiting).toBe(16)
   gate.open()
   await reads
+})
+
+it.each(['the writer', 'a follower'])('does not wake a tail with keyPrefix for other keys in %s', async where => {
+  const name = uniqueName()
+  const wal = await openWriter(nats.nc, name)
+  const reader = where === 'the writer' ? wal : await openFollower(nats.nc, name, { pollIntervalMs: 5 })
+  await expectSelectiveWakeUps(wal, reader)
 })
