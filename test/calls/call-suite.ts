@@ -1,8 +1,22 @@
 import { runInNewContext } from 'node:vm'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { CallRunner } from '../../src/calls/call-runner.js'
 import { aggregates, command, type Wal, WalError } from '../../src/index.js'
 import type { Caller } from '../../src/shared/index.js'
+import { systemClock } from '../../src/util/clock.js'
 import { deferred } from '../../src/util/waiters.js'
+
+/**
+ * Makes the next call reach the owner with 100 ms left of the third of `timeoutMs` that it may wait. A short timeout would
+ * have the same effect, but on a loaded machine the caller could give up before the refusal arrives.
+ */
+export function shortenNextWait(timeoutMs: number): void {
+  const { run } = CallRunner.prototype
+  const spy = vi.spyOn(CallRunner.prototype, 'run').mockImplementationOnce(function (this: CallRunner, text, limit) {
+    return run.call(this, text, limit, systemClock.monotonic() - timeoutMs / 3 + 100)
+  })
+  onTestFinished(() => spy.mockRestore())
+}
 
 /** A `serve` function, with the means to observe and block what it returns. */
 export function testService() {

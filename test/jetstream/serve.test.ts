@@ -8,7 +8,7 @@ import {
   type ServeJetStreamOptions,
   serveJetStreamWal,
 } from '../../src/jetstream/index.js'
-import { callSuite, type TestFunctions, testService } from '../calls/call-suite.js'
+import { callSuite, shortenNextWait, type TestFunctions, testService } from '../calls/call-suite.js'
 import { readProjectFile } from '../helpers/project-files.js'
 import { eventually } from '../shared/helpers.js'
 import { startServer, uniqueName } from './helpers.js'
@@ -264,11 +264,12 @@ it('does not replace a deleted log with an empty one', async () => {
 it('refuses a call that finds no free place in time, and never runs it', async () => {
   const { start, startOwner, runs, openGate } = fixture()
   const owner = await startOwner({ maxRunningCalls: 1 })
-  const standby = start({ timeoutMs: 1500 })
+  const standby = start({ timeoutMs: 30_000 })
   await eventually(() => standby.call('count', 'a'))
   const first = owner.call('addAfterGate', 'a', 1)
   await eventually(() => expect(runs).toEqual(['waiting']))
 
+  shortenNextWait(30_000)
   await expect(standby.call('add', 'a', 2)).rejects.toMatchObject({ code: 'WAL_OVERLOADED' })
   openGate()
   expect([await first, await owner.call('count', 'a'), runs]).toEqual([1, 1, ['waiting', 1]])

@@ -3,7 +3,7 @@ import { describe, expect, expectTypeOf, it, onTestFinished, vi } from 'vitest'
 import { health, json, type Wal } from '../../src/index.js'
 import { type SharedWal, shareWal } from '../../src/shared/index.js'
 import { CALL_LIMIT } from '../../src/shared/protocol.js'
-import { callSuite, type TestFunctions, testService } from '../calls/call-suite.js'
+import { callSuite, shortenNextWait, type TestFunctions, testService } from '../calls/call-suite.js'
 import { CAN_SHARE } from '../helpers/platform.js'
 import { dataOf, eventually, sharedFixture } from './helpers.js'
 
@@ -108,10 +108,11 @@ describe.runIf(CAN_SHARE)('call() on a shared log', () => {
     const { join, runs, openGate } = fixture()
     await expect(join({ maxRunningCalls: 0 })).rejects.toMatchObject({ code: 'WAL_INVALID_OPTION' })
     const owner = await join({ maxRunningCalls: 1 })
-    const other = await join({ timeoutMs: 1500 })
+    const other = await join({ timeoutMs: 30_000 })
     const first = owner.call('addAfterGate', 'a', 1)
     await eventually(() => expect(runs).toEqual(['waiting']))
 
+    shortenNextWait(30_000)
     await expect(other.call('add', 'a', 2)).rejects.toMatchObject({ code: 'WAL_OVERLOADED' })
     expect(health(other).ok).toBe(true)
     openGate()
