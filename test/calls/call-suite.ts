@@ -7,13 +7,14 @@ import { systemClock } from '../../src/util/clock.js'
 import { deferred } from '../../src/util/waiters.js'
 
 /**
- * Makes the next call reach the owner with 100 ms left of the third of `timeoutMs` that it may wait. A short timeout would
- * have the same effect, but on a loaded machine the caller could give up before the refusal arrives.
+ * Makes the calls of these functions reach the owner as if they had waited `waitedMs`, however long they have really
+ * taken. The owner refuses a call after a third of its timeout, which a loaded machine must not decide.
  */
-export function shortenNextWait(timeoutMs: number): void {
+export function setWait(waitedMs: number, ...names: (keyof TestFunctions)[]): void {
   const { run } = CallRunner.prototype
-  const spy = vi.spyOn(CallRunner.prototype, 'run').mockImplementationOnce(function (this: CallRunner, text, limit) {
-    return run.call(this, text, limit, systemClock.monotonic() - timeoutMs / 3 + 100)
+  const spy = vi.spyOn(CallRunner.prototype, 'run').mockImplementation(function (this: CallRunner, text, limit, since) {
+    const isNamed = names.includes(JSON.parse(text).name)
+    return run.call(this, text, limit, isNamed ? systemClock.monotonic() - waitedMs : since)
   })
   onTestFinished(() => spy.mockRestore())
 }

@@ -8,7 +8,7 @@ import {
   type ServeJetStreamOptions,
   serveJetStreamWal,
 } from '../../src/jetstream/index.js'
-import { callSuite, shortenNextWait, type TestFunctions, testService } from '../calls/call-suite.js'
+import { callSuite, setWait, type TestFunctions, testService } from '../calls/call-suite.js'
 import { readProjectFile } from '../helpers/project-files.js'
 import { eventually } from '../shared/helpers.js'
 import { startServer, uniqueName } from './helpers.js'
@@ -137,6 +137,7 @@ it('reports an unknown outcome and does not repeat a call whose reply is lost or
   const { faults, connection } = faulty(shared.nc)
   await startOwner({}, connection)
   const standby = start({ timeoutMs: 1000 })
+  setWait(0, 'add', 'addAfterGate')
   await eventually(() => standby.call('count', 'a'))
 
   await expect(standby.call('addAfterGate', 'a', 0)).rejects.toMatchObject({ code: 'WAL_OUTCOME_UNKNOWN' })
@@ -269,7 +270,7 @@ it('refuses a call that finds no free place in time, and never runs it', async (
   const first = owner.call('addAfterGate', 'a', 1)
   await eventually(() => expect(runs).toEqual(['waiting']))
 
-  shortenNextWait(30_000)
+  setWait(9900, 'add')
   await expect(standby.call('add', 'a', 2)).rejects.toMatchObject({ code: 'WAL_OVERLOADED' })
   openGate()
   expect([await first, await owner.call('count', 'a'), runs]).toEqual([1, 1, ['waiting', 1]])
@@ -280,6 +281,7 @@ it('ends its calls when the connection closes', async () => {
   await startOwner()
   const connection = await shared.server.connect()
   const standby = start({ timeoutMs: 1000 }, connection)
+  setWait(0, 'addAfterGate')
   await eventually(() => standby.call('count', 'a'))
   const sent = standby.call('addAfterGate', 'a', 1).catch(error => error.code)
   await eventually(() => expect(runs).toEqual(['waiting']))

@@ -3,7 +3,7 @@ import { describe, expect, expectTypeOf, it, onTestFinished, vi } from 'vitest'
 import { health, json, type Wal } from '../../src/index.js'
 import { type SharedWal, shareWal } from '../../src/shared/index.js'
 import { CALL_LIMIT } from '../../src/shared/protocol.js'
-import { callSuite, shortenNextWait, type TestFunctions, testService } from '../calls/call-suite.js'
+import { callSuite, setWait, type TestFunctions, testService } from '../calls/call-suite.js'
 import { CAN_SHARE } from '../helpers/platform.js'
 import { dataOf, eventually, sharedFixture } from './helpers.js'
 
@@ -98,6 +98,7 @@ describe.runIf(CAN_SHARE)('call() on a shared log', () => {
     const { join } = fixture()
     await join()
     const other = await join({ timeoutMs: 2000 })
+    setWait(0, 'addAfterGate')
     const stuck = other.call('addAfterGate', 'a', 'x'.repeat(5 << 20))
     await expect(stuck).rejects.toMatchObject({ code: 'WAL_OUTCOME_UNKNOWN' })
     await eventually(async () => expect(await other.call('count', 'a')).toBe(0))
@@ -112,7 +113,7 @@ describe.runIf(CAN_SHARE)('call() on a shared log', () => {
     const first = owner.call('addAfterGate', 'a', 1)
     await eventually(() => expect(runs).toEqual(['waiting']))
 
-    shortenNextWait(30_000)
+    setWait(9900, 'add')
     await expect(other.call('add', 'a', 2)).rejects.toMatchObject({ code: 'WAL_OVERLOADED' })
     expect(health(other).ok).toBe(true)
     openGate()
