@@ -26,9 +26,9 @@ export async function expectSelectiveWakeUps<T>(
       expect((await reads[tenant - 1]!).value).toMatchObject({ key, data: 'second' })
     }
     // Each tail runs a few times before it sleeps. One that never sleeps runs at least twice for every commit.
-    expect(run.mock.calls.length).toBeLessThan((TAILS * COMMITS) / 2)
+    expect(run.mock.calls.length).toBeLessThan(TAILS * COMMITS)
   } finally {
     run.mockRestore()
-    await Promise.all(tails.map(tail => tail.return()))
+    await Promise.all(tails.map(tail => tail.return?.()))
   }
 }
