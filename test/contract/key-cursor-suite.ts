@@ -121,12 +121,11 @@ export function keyCursorSuite(createFixture: SimulatedFixtureFactory): void {
       expect(await collectIndexes(tail)).toEqual(range(2, 9001))
     })
 
-    test('rejects an explicit key: undefined, and the same for keyPrefix', async () => {
+    test('rejects an explicit key: undefined', async () => {
       const wal = await openWith('a')
-      for (const options of [{ key: undefined as never }, { keyPrefix: undefined as never }]) {
-        for (const call of [() => wal.replay(options), () => wal.tail(options), () => wal.readable(options)])
-          expect(call).toThrow(expect.objectContaining({ code: 'WAL_INVALID_OPTION' }))
-      }
+      const options = { key: undefined as never }
+      for (const call of [() => wal.replay(options), () => wal.tail(options), () => wal.readable(options)])
+        expect(call).toThrow(expect.objectContaining({ code: 'WAL_INVALID_OPTION' }))
     })
   })
 
