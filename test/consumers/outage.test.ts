@@ -252,6 +252,25 @@ describe('an entry that leaves the log', () => {
     expect(health(wal).reasons).toEqual([])
   })
 
+  it('leaves its slot to other keys while onLost is retried', async () => {
+    const { wal, clock, sink, delays, run, append } = await setup()
+    await append(0)
+    const onLost = vi.fn().mockRejectedValueOnce(new Error('HTTP 503'))
+    const consumer = run({ concurrency: 1, onLost })
+    await until(() => delays.length === 1)
+    await wal.truncateBefore(2)
+    sink.isDown = false
+    clock.advance(100)
+    await until(() => delays.length === 2)
+
+    await wal.append('event', { key: 'other' })
+    await until(() => sink.calls.length === 2)
+    expect([onLost.mock.calls.length, wal.consumers()[0]!.retryingKeys]).toEqual([1, 1])
+    clock.advance(100)
+    await consumer.waitForCaughtUp()
+    expect(onLost).toHaveBeenCalledTimes(2)
+  })
+
   it('is reported during the backoff of its key, which continues', async () => {
     const { wal, sink, run, append, pass } = await setup()
     await append(0, 0)

@@ -75,6 +75,8 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   rejectionsInRow: number[] = []
   /** The first entries of the calls that have failed since then. One that is removed counts without being given up. */
   readonly refusedInRow = new Set<Message | undefined>()
+  /** When `onLost` last failed, by the first index of its range. */
+  readonly reportFailedAt = new Map<number, number>()
   /** How many entries it has delivered, given up or reported as lost. */
   settled = 0
   /** The runs that have not settled, including those of closed handles. */
@@ -310,6 +312,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
         await sleep(this.plan.sinkLatencyMs)
         if (this.sink.blocks({ id: 0, key: undefined, createdAt: clock.now })) {
           this.troubleAt = clock.now
+          this.reportFailedAt.set(firstIndex, clock.now)
           throw new SinkError({ status: 503 })
         }
       }

@@ -183,7 +183,7 @@ function noKeyWaitsBesideAFreeSlot(consumer: Consumer): void {
 
     const running = new Set([...inFlight].map(({ messages }) => messages[0]))
     for (const message of sample.deliverable) {
-      const lastFailedAt = failedAt.get(message.key ?? message.id)
+      const lastFailedAt = consumer.reportFailedAt.get(message.index!) ?? failedAt.get(message.key ?? message.id)
       const isRetry = lastFailedAt !== undefined
       const hasSlot = inFlight.size < slots && !allows('retrySlots', isRetry && inFlight.size >= slots >> 1)
       if (!hasSlot || running.has(message)) continue
