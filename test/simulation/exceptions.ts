@@ -58,6 +58,7 @@ export const EXCEPTIONS = {
   // ---- work may wait
   fullDisk: [RETENTION, 'the log stays paused until you free space.'],
   pausedLog: [RETENTION, 'keeps the appends that the log had already accepted pending.'],
+  failingCompression: [RETENTION, 'failing, the log pauses.'],
   backupHoldsSpace: [RETENTION, 'the log pauses if a running backup holds the space.'],
   followerLag: [CONSUMERS, 'A follower sees a removal at its next poll.'],
   noTimeout: [CONSUMERS_GUIDE, 'Set `handlerTimeoutMs`, or a few endpoints that never answer will occupy every slot.'],

@@ -337,8 +337,18 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
       if (call.signal.aborted) return
       const reply = await this.#send({ ...call, messages })
       if (reply.status !== 200) throw new SinkError(reply)
-      if (isStepwise) await handle.checkpoint(messages[0]!.index).catch(() => {})
+      if (isStepwise) await this.#checkpointStep(handle, call, messages[0]!)
     }
+  }
+
+  /** A call can time out after the sink has accepted an entry. Its last entry or its batch is then sent again. */
+  async #checkpointStep(handle: WalConsumer<Payload>, { messages, signal }: Call, message: Message): Promise<void> {
+    const mayRepeat = message === messages.at(-1) || this.plan.options.wholeBatches
+    const onAbort = () =>
+      mayRepeat && signal.reason?.code === 'WAL_TIMEOUT' && this.ledger.allowRepeats('timeoutTooShort')
+    signal.addEventListener('abort', onAbort)
+    await handle.checkpoint(message.index).catch(() => {})
+    signal.removeEventListener('abort', onAbort)
   }
 
   async #appendFollowUps({ messages, life }: Call): Promise<void> {

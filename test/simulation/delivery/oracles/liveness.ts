@@ -56,7 +56,8 @@ function pausesOnlyForAHolder(service: Service): void {
 
   service.on('sample', ({ status, reasons }) => {
     if (status === 'failed') run.alarm('liveness:log-failed', reasons[0])
-    if (status !== 'paused' || mayPause()) excusedAt = clock.now
+    const cannotCompress = service.damagedUntil > clock.now && reasons.some(text => /unfinished compression/.test(text))
+    if (status !== 'paused' || mayPause() || allows('failingCompression', cannotCompress)) excusedAt = clock.now
     else if (since(excusedAt) > 75 * SECOND) run.alarm('liveness:paused-without-holder', reasons[0])
   })
 
