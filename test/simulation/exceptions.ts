@@ -57,6 +57,7 @@ export const EXCEPTIONS = {
 
   // ---- work may wait
   fullDisk: [RETENTION, 'the log stays paused until you free space.'],
+  spaceBackoff: [RETENTION, 'after 1 s, and doubles that delay up to 60 s.'],
   pausedLog: [RETENTION, 'keeps the appends that the log had already accepted pending.'],
   failingCompression: [RETENTION, 'failing, the log pauses.'],
   backupHoldsSpace: [RETENTION, 'the log pauses if a running backup holds the space.'],

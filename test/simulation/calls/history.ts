@@ -1,3 +1,5 @@
+import { allows } from '../exceptions.js'
+import { SECOND } from '../time.js'
 // What has happened in a run, for the oracles.
 import type { Plan, Step } from './generate.js'
 
@@ -39,7 +41,9 @@ export class History {
 
   /** Whether one of these steps was in progress at some moment between two times. */
   had(names: readonly Step['do'][], from: number, to: number): boolean {
-    return this.plan.steps.some(step => names.includes(step.do) && step.at <= to && step.at + step.forMs >= from)
+    const endOf = ({ do: name, at, forMs }: Step) =>
+      at + forMs + (allows('spaceBackoff', name === 'fillDisk') ? forMs + SECOND : 0)
+    return this.plan.steps.some(step => names.includes(step.do) && step.at <= to && endOf(step) >= from)
   }
 
   /** Calls per millisecond that the service can run. */

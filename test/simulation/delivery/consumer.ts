@@ -2,7 +2,8 @@ import { EventEmitter } from 'node:events'
 import { Agent } from 'node:http'
 import { forwardToHttp } from '../../../src/http/index.js'
 import type { Entry, HandlerContext, RunOptions, WalConsumer, WalError } from '../../../src/index.js'
-import { clock, never, SECOND, sleep } from '../time.js'
+import { allows } from '../exceptions.js'
+import { clock, never, SECOND, since, sleep } from '../time.js'
 import type { Request } from '../world/network.js'
 import { type Reply, Sink } from '../world/sink.js'
 import { Ledger, type Message, type Outcome, type Payload } from './model.js'
@@ -10,6 +11,7 @@ import type { Sample } from './sample.js'
 import { type ConsumerPlan, isHeld } from './scenario.js'
 import type { Service } from './service.js'
 
+export const FOLLOWER_POLL_MS = 3 * SECOND
 const DRAIN_TIMEOUT_MS = 30 * SECOND
 const AGENT = new Agent()
 const RERUN_DELAY_MS = 15 * SECOND
@@ -389,6 +391,12 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
   #gaveUp(index: number, outcome: Outcome, error: unknown): void {
     this.#trace(outcome, index)
+    // The index can already belong to another message, of which a follower knows nothing yet.
+    const isReplaced = ({ index: own, truncatedAt }: Message) =>
+      own === index && truncatedAt !== undefined && since(truncatedAt) <= FOLLOWER_POLL_MS
+    const wasCalled = [...this.refusedInRow].some(message => message !== undefined && isReplaced(message))
+    if (allows('followerLag', this.plan.isOnFollower === true && wasCalled && !isExpiry(error as WalError))) return
+
     this.#service.model.withMessageAt(index, message => {
       this.emit('giveUp', message, error as WalError)
       this.#settle(message, outcome)

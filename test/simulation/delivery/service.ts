@@ -16,11 +16,10 @@ import {
 import type { Run, Scenario } from '../run.js'
 import { clock, MINUTE, never, SECOND, since, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'
-import { Consumer } from './consumer.js'
+import { Consumer, FOLLOWER_POLL_MS } from './consumer.js'
 import { LogModel, type Message, type Payload } from './model.js'
 import type { Plan } from './scenario.js'
 
-export const FOLLOWER_POLL_MS = 3 * SECOND
 /** How long the log may take to notice that a full disk has space again. */
 const SPACE_RETRY_MS = 70 * SECOND
 

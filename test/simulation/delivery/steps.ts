@@ -178,12 +178,13 @@ export function stepsOf(service: Service): Steps {
         service.fullReads += 2
         const copy = async () => {
           const destination = await openWal(target, { encoding: json<Payload>(), ...options })
-          await copyWal(service.wal, destination).finally(() => destination.close())
+          return copyWal(service.wal, destination).finally(() => destination.close())
         }
-        const isCopied = await service.attempt('copy', copy, ['WAL_UNSUPPORTED', 'WAL_TRUNCATED', 'WAL_NO_SPACE'])
+        const result = await service.attempt('copy', copy, ['WAL_UNSUPPORTED', 'WAL_TRUNCATED', 'WAL_NO_SPACE'])
         await service.stop()
 
-        if (isCopied) {
+        // A consumer with an invalid checkpoint is not copied, so the operator keeps the original until it has recovered.
+        if (result?.value.lostConsumers.length === 0) {
           service.directory = target
           service.cutAt = clock.now
           for (const { ledger, isConcurrent } of consumers) if (isConcurrent) ledger.allowRepeats('droppedHint')

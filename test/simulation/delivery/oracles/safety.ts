@@ -1,9 +1,9 @@
 // Nothing wrong is ever delivered, and nothing is lost or repeated without a cause.
 import { allows } from '../../exceptions.js'
 import { after, clock, MINUTE, SECOND, since } from '../../time.js'
-import { type Consumer, isExpiry } from '../consumer.js'
+import { type Consumer, FOLLOWER_POLL_MS, isExpiry } from '../consumer.js'
 import type { Message } from '../model.js'
-import { FOLLOWER_POLL_MS, type Service } from '../service.js'
+import type { Service } from '../service.js'
 
 export const MAX_REJECTIONS_IN_ROW = 10
 
