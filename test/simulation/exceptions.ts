@@ -33,6 +33,7 @@ export const EXCEPTIONS = {
   tinyLog: [RETENTION, 'Each rotation then pauses the log or drops the newest entries, even if the consumers keep up.'],
   expiry: [TYPES, '`onError` and `maxRejectionsInRow` do not apply.'],
   ageAtAttempt: [CONSUMERS, 'that age while the dead letters are written.'],
+  compressedCopy: [RETENTION, 'it also keeps one `segmentMaxBytes` free for the compressed'],
   mergedWrite: [RETENTION, 'The log merges queued appends into larger writes'],
 
   // ---- a run may fail

@@ -102,9 +102,14 @@ function neverStalls(consumer: Consumer): void {
 function neverCrawls(service: Service, consumer: Consumer): void {
   const { ledger } = consumer
   let window: { startedAt: number; settled: number; backlog: number; possible: number } | undefined
+  let lastRate = 0
   onUnknownWork(consumer, () => (window = undefined))
 
   consumer.on('sample', sample => {
+    // A fault that has ended since the last sample may have lasted for the whole interval.
+    const rate = Math.min(lastRate, entriesPerMs(service, consumer))
+    lastRate = entriesPerMs(service, consumer)
+
     const backlog = sample.deliverable.reduce((sum, message) => sum + ledger.laneOf(message).length, 0)
     if (!sample.mustProgress || backlog < 20) return void (window = undefined)
     if (window === undefined)
@@ -114,7 +119,7 @@ function neverCrawls(service: Service, consumer: Consumer): void {
       consumer.sink.has('hang') &&
       [...consumer.inFlight].some(call => call.messages.some(item => consumer.sink.blocks(item)))
     if (!allows('onlySlot', consumer.plan.options.concurrency === 1 && isSlotHeld))
-      window.possible += SAMPLE_INTERVAL_MS * entriesPerMs(service, consumer)
+      window.possible += SAMPLE_INTERVAL_MS * rate
     if (since(window.startedAt) < 4 * MINUTE + 2 * consumer.longestPauseMs) return
     const settled = consumer.settled - window.settled
     const detail = `settled ${settled} of ${Math.round(window.possible)} possible, ${describe(sample)}`

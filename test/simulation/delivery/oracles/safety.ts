@@ -18,7 +18,7 @@ export function watchSafety(service: Service): void {
     deliversInOrder(service, consumer)
     repeatsNothing(service, consumer)
     givesUpOnlyWhatFails(service, consumer)
-    expiresExactlyTheOldEntries(consumer)
+    expiresExactlyTheOldEntries(service, consumer)
     losesOnlyWhatNothingHolds(service, consumer)
     skipsNothing(service, consumer)
   }
@@ -115,7 +115,7 @@ function givesUpOnlyWhatFails(service: Service, consumer: Consumer): void {
   })
 }
 
-function expiresExactlyTheOldEntries(consumer: Consumer): void {
+function expiresExactlyTheOldEntries(service: Service, consumer: Consumer): void {
   const { maxAgeMs = Infinity, wholeBatches } = consumer.plan.options
   const DEAD_LETTER_WRITE_MS = 5 * SECOND
   let expiredAt = -Infinity
@@ -128,6 +128,7 @@ function expiresExactlyTheOldEntries(consumer: Consumer): void {
     // The event for an entry that was given up can follow the next call.
     after(0, () => {
       const followsWrite = allows('ageAtAttempt', consumer.plan.deadLetter !== undefined && expiredAt >= startedAt)
+      if (followsWrite && allows('fullDisk', service.wasDiskFull())) return
       const expired = olderThan(maxAgeMs + (followsWrite ? DEAD_LETTER_WRITE_MS : 1))
       // A batch expires with its newest entry.
       const mayBeMixed = allows('wholeBatches', wholeBatches === true && expired.length < entries.length)

@@ -92,7 +92,8 @@ function dropsOnlyWhatAWriteNeeds(service: Service): void {
     const maxBytes = service.plan.wal.retention!.maxBytes!
     if (allows('smallLog', maxBytes < 256 * 1024)) return
     const leftBytes = service.wal.segments().reduce((sum, { bytes }) => sum + bytes + SEGMENT_OVERHEAD_BYTES, 0)
-    if (leftBytes < maxBytes / 2)
+    const copyBytes = allows('compressedCopy', service.plan.wal.compression !== undefined) ? maxBytes / 16 : 0
+    if (leftBytes + copyBytes < maxBytes / 2)
       service.run.alarm('work:drops-too-much', `${leftBytes} bytes are left after ${JSON.stringify(drop)}`)
   })
 }
