@@ -72,6 +72,8 @@ export const EXCEPTIONS = {
   retrySlots: [CONSUMERS, 'get at most half of the slots'],
   onlySlot: [CONSUMERS, 'With `concurrency: 1`, each call that hangs delays every key.'],
   sharedRateLimit: [CONSUMERS, 'the retries of a failing key use it up too.'],
+  sizeSearch: [CONSUMERS, 'From the third failure on, the retries get smaller: half, then a quarter, down to one.'],
+  backoffOutlastsFault: [CONSUMERS, 'It delays the failing key, or the whole run without `concurrency`.'],
   retryAfterPausesRun: [SINKS, 'With `concurrency`, the pause applies to every'],
 
   // ---- a call may fail, or start late

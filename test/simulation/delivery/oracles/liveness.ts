@@ -36,6 +36,18 @@ function onUnknownWork(consumer: Consumer, listener: () => void): void {
   })
 }
 
+/** Calls `listener` for each step towards a size limit, which takes a backoff. Repeating a refused size is no step. */
+function onSizeSearchStep(consumer: Consumer, listener: () => void): void {
+  let smallestRefused = Infinity
+  consumer.on('run', () => (smallestRefused = Infinity))
+  consumer.on('reply', ({ messages: { length } }, { status }) => {
+    const isTooLarge = status === 413 || status === 500
+    if (!allows('sizeSearch', isTooLarge && length < smallestRefused)) return
+    smallestRefused = length
+    listener()
+  })
+}
+
 function everyCallSettles(service: Service): void {
   let pausedAt = 0
   function check(): void {
@@ -81,6 +93,7 @@ function neverStalls(consumer: Consumer): void {
   const { sink } = consumer
   let excusedAt = 0
   onUnknownWork(consumer, () => (excusedAt = clock.now))
+  onSizeSearchStep(consumer, () => (excusedAt = clock.now))
   consumer.on('reply', ({ messages }, { status }) => {
     const hasWastedPermit = sink.has('rate') && status !== 429 && messages.some(message => sink.blocks(message))
     if (allows('sharedRateLimit', consumer.isConcurrent && hasWastedPermit)) excusedAt = clock.now
@@ -102,13 +115,17 @@ function neverStalls(consumer: Consumer): void {
 function neverCrawls(service: Service, consumer: Consumer): void {
   const { ledger } = consumer
   let window: { startedAt: number; settled: number; backlog: number; possible: number } | undefined
-  let lastRate = 0
+  let rates: { at: number; rate: number }[] = []
   onUnknownWork(consumer, () => (window = undefined))
+  onSizeSearchStep(consumer, () => (window = undefined))
 
   consumer.on('sample', sample => {
-    // A fault that has ended since the last sample may have lasted for the whole interval.
-    const rate = Math.min(lastRate, entriesPerMs(service, consumer))
-    lastRate = entriesPerMs(service, consumer)
+    // A fault may have lasted until just before the sample that no longer saw it, and its last backoff began then.
+    rates = rates.filter(({ at }) =>
+      allows('backoffOutlastsFault', since(at) < 2 * SAMPLE_INTERVAL_MS + consumer.maxDelayMs),
+    )
+    rates.push({ at: clock.now, rate: entriesPerMs(service, consumer) })
+    const rate = Math.min(...rates.map(({ rate }) => rate))
 
     const backlog = sample.deliverable.reduce((sum, message) => sum + ledger.laneOf(message).length, 0)
     if (!sample.mustProgress || backlog < 20) return void (window = undefined)
