@@ -61,6 +61,8 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   readonly isHeld: boolean
   readonly isConcurrent: boolean
   readonly inFlight = new Set<Call>()
+  /** What occupies a slot without a request: a handler's checkpoint, or a call of `onLost`. */
+  readonly otherWork = new Set<Promise<unknown>>()
   /** Undefined while the application does not want it to run. */
   handle: WalConsumer<Payload> | undefined
   pausedUntil = -Infinity
@@ -87,6 +89,8 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   readonly #service: Service
   /** The calls of `forwardToHttp()` whose requests are on their way, by request body. */
   readonly #posted = new Map<string, Call>()
+  /** The ledger's epoch at the last call of each message. */
+  readonly #calledIn = new Map<Message, number>()
   #posts = 0
   #hasRun = false
 
@@ -153,6 +157,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
     this.handle = handle
     this.inFlight.clear()
+    this.otherWork.clear()
     this.#supervise(handle).catch(this.#service.run.uncaught)
   }
 
@@ -311,7 +316,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
     if (this.plan.onLost === undefined) return undefined
     return async ({ firstIndex, lastIndex }) => {
       if (this.plan.onLost === 'sink') {
-        await sleep(this.plan.sinkLatencyMs)
+        await this.#occupySlot(sleep(this.plan.sinkLatencyMs))
         if (this.sink.blocks({ id: 0, key: undefined, createdAt: clock.now })) {
           this.troubleAt = clock.now
           this.reportFailedAt.set(firstIndex, clock.now)
@@ -327,6 +332,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
     const isAlive = life === this.#service.life
     const messages = isAlive ? entries.map(({ data, index }) => model.confirm(model.messages[data.id]!, index)) : []
     const call = { messages, startedAt: clock.now, epoch: this.ledger.epoch, life, signal }
+    for (const message of messages) this.#calledIn.set(message, call.epoch)
     if (isAlive) this.emit('call', call, entries)
     return call
   }
@@ -349,8 +355,14 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
     const onAbort = () =>
       mayRepeat && signal.reason?.code === 'WAL_TIMEOUT' && this.ledger.allowRepeats('timeoutTooShort')
     signal.addEventListener('abort', onAbort)
-    await handle.checkpoint(message.index).catch(() => {})
+    await this.#occupySlot(handle.checkpoint(message.index).catch(() => {}))
     signal.removeEventListener('abort', onAbort)
+  }
+
+  async #occupySlot(work: Promise<unknown>): Promise<void> {
+    this.otherWork.add(work)
+    await work
+    this.otherWork.delete(work)
   }
 
   async #appendFollowUps({ messages, life }: Call): Promise<void> {
@@ -399,7 +411,9 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
     this.#service.model.withMessageAt(index, message => {
       this.emit('giveUp', message, error as WalError)
-      this.#settle(message, outcome)
+      // A dead letter that waits for space can complete after a seek(), which asks for the entry again.
+      this.#settle(message, outcome, isExpiry(error as WalError) ? undefined : this.#calledIn.get(message))
+      this.#calledIn.delete(message)
     })
   }
 

@@ -17,6 +17,8 @@ export interface Message extends Item {
   deletes?: 'key' | 'earlier' | undefined
   /** Set once the log has shown that it has the entry. */
   index?: number
+  /** When that was. An append can wait for space long after `createdAt`. */
+  storedAt?: number
   /** When `truncateAfter()`, a crash or a restore removed it. */
   truncatedAt?: number
   erasedAt?: number | undefined
@@ -55,6 +57,7 @@ export class LogModel {
   confirm(message: Message, index: number): Message {
     if (message.index !== undefined) return message
     message.index = index
+    message.storedAt = clock.now
     this.byIndex.set(index, message)
     for (const ledger of this.ledgers) ledger.add(message)
     for (const awaited of this.#awaited) if (awaited.index === index) awaited.use(message)

@@ -83,7 +83,7 @@ function failsWhileStuck(consumer: Consumer): void {
 
     const retrying = new Set(info?.retries?.map(({ key, index }) => key ?? index))
     const onlyRetryingKeysWait = owed.every(
-      ({ key, index, createdAt }) => retrying.has(key ?? index!) || since(createdAt) < STALL_MS + consumer.maxDelayMs,
+      ({ key, index, storedAt }) => retrying.has(key ?? index!) || since(storedAt!) < STALL_MS + consumer.maxDelayMs,
     )
     const hasSucceeded = consumer.deliveredAt >= consumer.runStartedAt
     if (!allows('retryingKeys', consumer.isConcurrent && hasSucceeded && onlyRetryingKeysWait))
@@ -106,7 +106,8 @@ function reportsOnlyCurrentRetries(consumer: Consumer): void {
     const { info, owed } = sample
     if (info === undefined || !info.active || info.lagEntries > 0 || owed.length > 0) return
     if (allows('rejectionLimit', mayBeAtRejectionLimit(consumer))) return
-    if (consumer.inFlight.size === 0 && (info.state === 'retrying' || info.retryingKeys !== undefined))
+    const isIdle = consumer.inFlight.size + consumer.otherWork.size === 0
+    if (isIdle && (info.state === 'retrying' || info.retryingKeys !== undefined))
       consumer.alarm('health:retry-is-stale', describe(sample))
   })
 }

@@ -204,11 +204,12 @@ function noKeyWaitsBesideAFreeSlot(consumer: Consumer): void {
     const hasEarlierCall = [...inFlight].some(({ startedAt }) => startedAt <= consumer.runStartedAt)
     if (allows('seekWaitsForCalls', hasEarlierCall)) return
 
+    const busySlots = inFlight.size + consumer.otherWork.size
     const running = new Set([...inFlight].map(({ messages }) => messages[0]))
     for (const message of sample.deliverable) {
       const lastFailedAt = consumer.reportFailedAt.get(message.index!) ?? failedAt.get(message.key ?? message.id)
       const isRetry = lastFailedAt !== undefined
-      const hasSlot = inFlight.size < slots && !allows('retrySlots', isRetry && inFlight.size >= slots >> 1)
+      const hasSlot = busySlots < slots && !allows('retrySlots', isRetry && busySlots >= slots >> 1)
       if (!hasSlot || running.has(message)) continue
 
       waitingSince.set(message, previous.get(message) ?? clock.now)
