@@ -1,6 +1,8 @@
+import { once } from 'node:events'
 import { describe, expect, it } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
-import { until } from '../helpers/waiting.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+import { turns, until } from '../helpers/waiting.js'
 import { fill, open, range, runUntil } from './helpers.js'
 
 /** Two segments are kept, of one entry each. */
@@ -40,6 +42,28 @@ describe('retention', () => {
     await fill(wal, 10)
     await runRetention(wal)
     expect(wal.firstIndex).toBeLessThanOrEqual(6)
+  })
+
+  it('resumes a paused log when its consumer catches up, without waiting for checkpointIntervalMs', async () => {
+    const clock = new ManualClock()
+    const { wal } = await open({ retention: { maxBytes: 65_536 }, reserveBytes: 0 }, { clock })
+    const consumer = wal.consumer('slow', { checkpointIntervalMs: 60_000 })
+    await consumer.checkpoint(0)
+    const appends: Promise<unknown>[] = []
+    while (wal.status !== 'paused') {
+      const pause = once(wal, 'pause')
+      appends.push(wal.append('x'.repeat(3000)))
+      await Promise.race([appends.at(-1), pause])
+      wal.removeAllListeners('pause')
+    }
+    await turns(50)
+
+    // The clock stands still, so no timer can store the checkpoint.
+    const running = consumer.run(() => undefined)
+    await until(() => wal.status === 'open')
+    await Promise.all(appends)
+    await wal.close()
+    await running
   })
 
   it("keeps entries that a consumer has not checkpointed and emits 'held'", async () => {
