@@ -5,7 +5,7 @@ import { linesOf } from '../../src/aggregates/lines.js'
 import { CallRunner } from '../../src/calls/call-runner.js'
 import { encodeCall, unwrapReply } from '../../src/calls/messages.js'
 import { internalsOf } from '../../src/core/internals.js'
-import { aggregates, command, json, type RunOptions } from '../../src/index.js'
+import { aggregates, command, health, json, type RunOptions, WalError } from '../../src/index.js'
 import { exportTo } from '../../src/telemetry/prometheus.js'
 import { MemoryStorage, openMemoryWal } from '../../src/testing/index.js'
 import { systemClock } from '../../src/util/clock.js'
@@ -255,5 +255,19 @@ describe('a consumer of an owned log', () => {
     expect(wal.consumers().map(({ state }) => state)).toEqual(policies.map(() => 'running'))
     stopping.abort()
     await Promise.all(runs)
+  })
+
+  it('passes health() during an overload from its first call on, until it stalls', async () => {
+    const { wal, pass } = await setUp()
+    await wal.append(0)
+    const consumer = wal.consumer('follow-up', { stallTimeoutMs: 1000 })
+    const running = consumer.run(() => Promise.reject(new WalError('WAL_OVERLOADED', 'The key is busy.')))
+    await pass(500)
+    expect([wal.consumers()[0], health(wal).ok]).toMatchObject([{ state: 'retrying', throttled: true }, true])
+
+    await pass(600)
+    expect(health(wal).reasons.join()).toContain('is stalled')
+    await consumer.drain()
+    await running
   })
 })
