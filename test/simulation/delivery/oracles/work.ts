@@ -111,6 +111,13 @@ function readsInProportion(service: Service): void {
   let fixedBytes = 0
   // It takes the first read of a key to notice that retention has deleted its start.
   service.on('rejection', (_, { code, key }) => code === 'WAL_TRUNCATED' && key && (fixedBytes += firstReadBytes()))
+  // A command that cannot load its key meets the damage three times: in a read of many entries, in one that starts at the
+  // damage, and in one of a single entry. Each scans the segment, to rule out a wrong offset.
+  service.on('rejection', ({ name }, { code, segment }) => {
+    if (!allows('damagedEntry', name === 'command' && code === 'WAL_CORRUPT')) return
+    const segmentBytes = service.wal.segments().find(({ path }) => path === segment)?.bytes ?? 0
+    fixedBytes += 3 * (model.bytes + segmentBytes)
+  })
   // However few entries a segment has, compression copies its header, and a follower reads that and the one before it.
   service.on('open', () => service.wal.on('rotate', () => (fixedBytes += 4 * HEADER_BYTES)))
 
