@@ -34,10 +34,20 @@ export function checkLiveness(history: History, run: Run): void {
     // Any design answers some calls within the first timeout.
     const [from, to] = [step.at + timeoutMs, step.at + step.forMs]
     if (hadFault(from, to) || history.had(['restart'], from - 2 * timeoutMs, to)) continue
-    const successes = calls.filter(call => call.outcome === 'ok' && call.endedAt! >= from && call.endedAt! < to)
-    const goodput = successes.length / (to - from) / history.capacity
+    const goodput = successesPerMs(calls, from, to) / history.capacity
     if (goodput < MIN_GOODPUT) run.alarm('liveness:goodput', `${Math.round(100 * goodput)}%`)
   }
+}
+
+/**
+ * The calls of one commit are answered together, and a period holds only a few commits. It is therefore widened to the
+ * nearest answers, or the rate would depend on which side of its ends a commit falls.
+ */
+function successesPerMs(calls: readonly Call[], from: number, to: number): number {
+  const times = calls.flatMap(call => (call.outcome === 'ok' ? [call.endedAt!] : [])).sort((a, b) => a - b)
+  const start = times.findLast(time => time <= from) ?? from
+  const end = times.find(time => time >= to) ?? to
+  return times.filter(time => time > start && time <= end).length / (end - start)
 }
 
 /** The service must be back to normal one timeout after the last excess call. Retries prolong the excess. */
