@@ -69,6 +69,8 @@ export const EXCEPTIONS = {
   keyLimit: [CONSUMERS_GUIDE, 'Delivery pauses while 1,024 keys are unfinished'],
   expiredAtSink: [CONSUMERS, 'By default, a failure stops the run and nothing expires.'],
   seekWaitsForCalls: [CONSUMERS, 'After `seek()`, no call starts until the calls in flight have settled'],
+  truncatedRun: [CONSUMERS, 'has removed an entry that a run has read, the run starts no more calls'],
+  unreadLoss: [CONSUMERS, 'One for entries that the run had not read yet blocks all later entries.'],
   retrySlots: [CONSUMERS, 'get at most half of the slots'],
   onlySlot: [CONSUMERS, 'With `concurrency: 1`, each call that hangs delays every key.'],
   sharedRateLimit: [CONSUMERS, 'the retries of a failing key use it up too.'],

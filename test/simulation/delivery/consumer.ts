@@ -79,7 +79,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   rejectionsInRow: number[] = []
   /** The first entries of the calls that have failed since then. One that is removed counts without being given up. */
   readonly refusedInRow = new Set<Message | undefined>()
-  /** When `onLost` last failed, by the first index of its range. */
+  /** When `onLost` last failed, by the first index of its range, until it succeeds. */
   readonly reportFailedAt = new Map<number, number>()
   /** How many entries it has delivered, given up or reported as lost. */
   settled = 0
@@ -91,6 +91,8 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   readonly #posted = new Map<string, Call>()
   /** The ledger's epoch at the last call of each message. */
   readonly #calledIn = new Map<Message, number>()
+  /** The handle that was last closed without a drain(). */
+  #abandoned: WalConsumer<Payload> | undefined
   #posts = 0
   #hasRun = false
 
@@ -182,6 +184,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   /** The log is about to close, or the process to end, while the run is active. */
   abandon(): void {
     if (this.handle !== undefined && this.#service.wasDiskFull()) this.ledger.allowRepeats('failedCheckpoint')
+    this.#abandoned = this.handle
     this.handle = undefined
   }
 
@@ -315,6 +318,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   #onLost(life: number): RunOptions<Payload>['onLost'] {
     if (this.plan.onLost === undefined) return undefined
     return async ({ firstIndex, lastIndex }) => {
+      const { handle } = this
       if (this.plan.onLost === 'sink') {
         await this.#occupySlot(sleep(this.plan.sinkLatencyMs))
         if (this.sink.blocks({ id: 0, key: undefined, createdAt: clock.now })) {
@@ -323,7 +327,9 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
           throw new SinkError({ status: 503 })
         }
       }
+      this.reportFailedAt.delete(firstIndex)
       if (life === this.#service.life) this.#lost(firstIndex, lastIndex)
+      if (handle !== undefined && handle === this.#abandoned) this.ledger.allowRepeats('abortedCall')
     }
   }
 

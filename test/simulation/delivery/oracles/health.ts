@@ -116,6 +116,11 @@ function passesWhileWell(consumer: Consumer): void {
   let missedAt = -Infinity
   consumer.on('giveUp', (_message, error) => isExpiry(error) && (missedAt = clock.now))
   consumer.on('lost', () => (missedAt = clock.now))
+  // The success of a call from before a seek() is void.
+  let succeededAt = -Infinity
+  consumer.on('reply', ({ startedAt }, { status }) => {
+    if (status === 200 && startedAt >= consumer.runStartedAt) succeededAt = clock.now
+  })
 
   consumer.on('sample', sample => {
     const [complaint] = sample.complaints
@@ -132,8 +137,7 @@ function passesWhileWell(consumer: Consumer): void {
       consumer.alarm(`health:fails-while-well:${kindOf(complaint)}`, describe(sample))
 
     const isRecent = (time: number) => since(time) < 20 * SECOND
-    const isDelivering =
-      isRecent(consumer.deliveredAt) && [...consumer.inFlight].every(call => isRecent(call.startedAt))
+    const isDelivering = isRecent(succeededAt) && [...consumer.inFlight].every(call => isRecent(call.startedAt))
     if (sample.info?.stalledMs && isDelivering && !sample.isObstructed && since(consumer.troubleAt) > 70 * SECOND)
       consumer.alarm('health:stalled-while-delivering', describe(sample))
   })

@@ -19,7 +19,7 @@ export function watchLiveness(service: Service): void {
     drains(service, consumer)
     catchesUp(service, consumer)
     if (consumer.readsStatus) overtakesAnAgeLimit(consumer)
-    if (consumer.isConcurrent) noKeyWaitsBesideAFreeSlot(consumer)
+    if (consumer.isConcurrent) noKeyWaitsBesideAFreeSlot(service, consumer)
   }
 }
 
@@ -97,6 +97,8 @@ function neverStalls(consumer: Consumer): void {
   consumer.on('reply', ({ messages }, { status }) => {
     const hasWastedPermit = sink.has('rate') && status !== 429 && messages.some(message => sink.blocks(message))
     if (allows('sharedRateLimit', consumer.isConcurrent && hasWastedPermit)) excusedAt = clock.now
+    const hasHung = status === 0 && sink.has('hang')
+    if (allows('onlySlot', consumer.plan.options.concurrency === 1 && hasHung)) excusedAt = clock.now
   })
 
   consumer.on('sample', sample => {
@@ -177,15 +179,18 @@ function overtakesAnAgeLimit(consumer: Consumer): void {
 }
 
 /** A key whose entry the sink would accept gets a call, whatever the other keys do. */
-function noKeyWaitsBesideAFreeSlot(consumer: Consumer): void {
+function noKeyWaitsBesideAFreeSlot(service: Service, consumer: Consumer): void {
   const { plan, inFlight } = consumer
   const slots = plan.options.concurrency!
   /** By key, because a backoff continues with the next entry if the failed one expires or is removed. */
   const failedAt = new Map<string | number, number>()
   let waitingSince = new Map<Message, number>()
   let throttledUntil = 0
+  let newestCall = 0
 
   onUnknownWork(consumer, () => waitingSince.clear())
+  consumer.on('run', () => (newestCall = 0))
+  consumer.on('request', ({ messages }) => (newestCall = Math.max(newestCall, messages[0]!.index!)))
   consumer.on('reply', ({ messages }, { status, retryAfterMs = 0 }) => {
     const { key, id } = messages[0]!
     if (status === 200) failedAt.delete(key ?? id)
@@ -203,11 +208,18 @@ function noKeyWaitsBesideAFreeSlot(consumer: Consumer): void {
 
     const hasEarlierCall = [...inFlight].some(({ startedAt }) => startedAt <= consumer.runStartedAt)
     if (allows('seekWaitsForCalls', hasEarlierCall)) return
+    const endsAfterItsCalls = [...inFlight].some(({ startedAt }) => startedAt <= service.cutAt)
+    if (allows('truncatedRun', endsAfterItsCalls)) return
+
+    // The run's reader is behind a failed report if no later entry has had a call.
+    const newestReport = Math.max(0, ...consumer.reportFailedAt.keys())
+    const unreadFrom = newestReport > newestCall ? newestReport : Infinity
 
     const busySlots = inFlight.size + consumer.otherWork.size
     const running = new Set([...inFlight].map(({ messages }) => messages[0]))
     for (const message of sample.deliverable) {
-      const lastFailedAt = consumer.reportFailedAt.get(message.index!) ?? failedAt.get(message.key ?? message.id)
+      const reportIndex = allows('unreadLoss', message.index! > unreadFrom) ? unreadFrom : message.index!
+      const lastFailedAt = consumer.reportFailedAt.get(reportIndex) ?? failedAt.get(message.key ?? message.id)
       const isRetry = lastFailedAt !== undefined
       const hasSlot = busySlots < slots && !allows('retrySlots', isRetry && busySlots >= slots >> 1)
       if (!hasSlot || running.has(message)) continue
