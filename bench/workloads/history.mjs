@@ -171,7 +171,7 @@ export const history = [
   },
   {
     name: 'disk-growth',
-    title: '1 MB of documents after 400,000 updates, with `reclaim()`',
+    title: '1 MB of documents after 400,000 updates, with the example that reclaims space',
     ...disk,
     target: 1.5,
     contenders: { 'walrus-wal': peakSize(documentsInLog, 40), [TENTH]: peakSize(documentsInLog, 4) },
