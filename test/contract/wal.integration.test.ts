@@ -22,7 +22,7 @@ describe.each(IS_SOAK ? (['binary', 'ndjson'] as const) : (['binary'] as const))
     streamSuites(simulatedFixtures({ format, segmentMaxBytes: 2000, rotation: { maxEntries: 50 } }))
   })
 
-  describe('without optimizations', () => {
+  describe.runIf(IS_SOAK)('without optimizations', () => {
     useTuning(UNOPTIMIZED)
     basicSuites(simulatedFixtures({ format, segmentMaxBytes: 60_000 }))
   })

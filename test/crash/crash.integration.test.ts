@@ -26,7 +26,7 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
     await exploreCrashes(IS_SOAK ? 2000 : 500, '--seed', '2')
   })
 
-  it('keeps key versions and producer sequences after a power loss or kill', async () => {
+  it.runIf(IS_SOAK)('keeps key versions and producer sequences after a power loss or kill', async () => {
     await exploreCrashes(1000, '--workload', 'keys', '--policy', 'fsync')
   })
 

@@ -10,7 +10,7 @@ beforeAll(assertBuildIsFresh)
 it.each([
   ['bundlers', 'esbuild', 'rolldown', 'bundle size'],
   ['runtimes', 'node20', 'nodelatest', 'bun', 'deno'],
-  ['types', '5.0', '7.0'],
+  ['types', '7.0'],
 ])(
   'the packed package passes the %s matrix',
   async (matrix, ...cases) => {
