@@ -61,8 +61,6 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   readonly isHeld: boolean
   readonly isConcurrent: boolean
   readonly inFlight = new Set<Call>()
-  /** What occupies a slot without a request: a handler's checkpoint, or a call of `onLost`. */
-  readonly otherWork = new Set<Promise<unknown>>()
   /** Undefined while the application does not want it to run. */
   handle: WalConsumer<Payload> | undefined
   pausedUntil = -Infinity
@@ -89,6 +87,8 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   readonly #service: Service
   /** The calls of `forwardToHttp()` whose requests are on their way, by request body. */
   readonly #posted = new Map<string, Call>()
+  /** What occupies a slot without a request: a handler's checkpoint, or a call of `onLost`. */
+  readonly #otherWork = new Set<Promise<unknown>>()
   /** The ledger's epoch at the last call of each message. */
   readonly #calledIn = new Map<Message, number>()
   /** The handle that was last closed without a drain(). */
@@ -111,6 +111,10 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
   get log() {
     return this.plan.isOnFollower ? this.#service.follower! : this.#service.wal
+  }
+
+  get busySlots(): number {
+    return this.inFlight.size + this.#otherWork.size
   }
 
   get usesHttp(): boolean {
@@ -159,7 +163,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
     this.handle = handle
     this.inFlight.clear()
-    this.otherWork.clear()
+    this.#otherWork.clear()
     this.#supervise(handle).catch(this.#service.run.uncaught)
   }
 
@@ -366,9 +370,9 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   }
 
   async #occupySlot(work: Promise<unknown>): Promise<void> {
-    this.otherWork.add(work)
+    this.#otherWork.add(work)
     await work
-    this.otherWork.delete(work)
+    this.#otherWork.delete(work)
   }
 
   async #appendFollowUps({ messages, life }: Call): Promise<void> {

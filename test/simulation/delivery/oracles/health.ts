@@ -106,8 +106,7 @@ function reportsOnlyCurrentRetries(consumer: Consumer): void {
     const { info, owed } = sample
     if (info === undefined || !info.active || info.lagEntries > 0 || owed.length > 0) return
     if (allows('rejectionLimit', mayBeAtRejectionLimit(consumer))) return
-    const isIdle = consumer.inFlight.size + consumer.otherWork.size === 0
-    if (isIdle && (info.state === 'retrying' || info.retryingKeys !== undefined))
+    if (consumer.busySlots === 0 && (info.state === 'retrying' || info.retryingKeys !== undefined))
       consumer.alarm('health:retry-is-stale', describe(sample))
   })
 }

@@ -215,7 +215,7 @@ function noKeyWaitsBesideAFreeSlot(service: Service, consumer: Consumer): void {
     const newestReport = Math.max(0, ...consumer.reportFailedAt.keys())
     const unreadFrom = newestReport > newestCall ? newestReport : Infinity
 
-    const busySlots = inFlight.size + consumer.otherWork.size
+    const { busySlots } = consumer
     const running = new Set([...inFlight].map(({ messages }) => messages[0]))
     for (const message of sample.deliverable) {
       const reportIndex = allows('unreadLoss', message.index! > unreadFrom) ? unreadFrom : message.index!
