@@ -8,11 +8,16 @@ export interface Item {
   readonly createdAt: number
 }
 
-/** An outage or a lasting trait. With `keyPrefix`, it concerns only the entries of those keys. */
-export type SinkFault = { keyPrefix?: string | undefined } & (
+/**
+ * An outage or a lasting trait. With `keyPrefix`, it concerns only the entries of those keys. `status` replaces the 503 of
+ * an outage, or the 400 of a refusal.
+ */
+export type SinkFault = { keyPrefix?: string | undefined; status?: number | undefined } & (
   | { kind: 'down' | 'hang' | 'refuse' }
   | { kind: 'slow'; msPerEntry: number }
   | { kind: 'flaky'; probability: number }
+  /** Stores the entries, and then answers 504, like a gateway that has lost the answer. */
+  | { kind: 'store-then-fail'; probability: number }
   | { kind: 'poison'; every: number }
   | { kind: 'age'; olderThanMs: number }
   | { kind: 'size'; maxEntries: number; status: number }
@@ -23,6 +28,8 @@ export interface Reply {
   /** An HTTP status, or 0 if the caller has aborted. */
   status: number
   retryAfterMs?: number | undefined
+  /** Set if the sink has stored the entries, although the status says otherwise. */
+  isStored?: boolean
 }
 
 type ActiveFault = SinkFault & { until: number; nextAllowedAt: number }
@@ -87,7 +94,8 @@ export class Sink {
 
       if (fault.kind === 'slow') delayMs += Math.min(fault.msPerEntry * count, fault.until - clock.now)
       if (fault.kind === 'hang') delayMs = Math.max(delayMs, fault.until - clock.now)
-      failure ??= this.#failure(fault, count)
+      // Nothing is stored of a request that another fault refuses.
+      if (failure === undefined || failure.isStored) failure = this.#failure(fault, count) ?? failure
       if (failure?.status === 429) break
     }
     return { delayMs, reply: failure ?? { status: 200 } }
@@ -100,9 +108,11 @@ export class Sink {
       case 'hang':
         return { status: 504 }
       case 'down':
-        return { status: 503 }
+        return { status: fault.status ?? 503 }
       case 'flaky':
-        return this.#random.chance(fault.probability) ? { status: 503 } : undefined
+        return this.#random.chance(fault.probability) ? { status: fault.status ?? 503 } : undefined
+      case 'store-then-fail':
+        return this.#random.chance(fault.probability) ? { status: 504, isStored: true } : undefined
       case 'size':
         return count > fault.maxEntries ? { status: fault.status } : undefined
       case 'rate': {
@@ -112,7 +122,7 @@ export class Sink {
         return undefined
       }
       default:
-        return { status: 400 }
+        return { status: fault.status ?? 400 }
     }
   }
 }
