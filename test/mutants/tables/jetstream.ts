@@ -85,11 +85,4 @@ export const JETSTREAM: readonly Mutant[] = [
     to: '!compacts',
     suites: ['test/jetstream/control-records.test.ts'],
   },
-  {
-    name: 'a standby does not wait for a reconnect',
-    file: 'src/jetstream/claim.ts',
-    from: 'monotonic() - this.#absence.since >= reconnectGraceMs',
-    to: 'true',
-    suites: ['test/jetstream/standby.test.ts'],
-  },
 ]

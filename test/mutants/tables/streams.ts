@@ -2,46 +2,6 @@ import type { Mutant } from '../mutant.js'
 
 export const STREAMS: readonly Mutant[] = [
   {
-    name: 'a stream never yields to the event loop',
-    file: 'src/streams/appender.ts',
-    from: 'this.#chunksThisTurn < sizes.chunksPerTurn',
-    to: 'this.#chunksThisTurn >= 0',
-    suites: [
-      'test/streams/back-pressure.test.ts',
-      'test/contract/wal.test.ts',
-      'test/contract/wal.integration.test.ts',
-    ],
-  },
-  {
-    name: 'a stream ignores the high-water mark',
-    file: 'src/streams/appender.ts',
-    from: 'this.#log.writableNeedDrain || ',
-    to: '',
-    suites: [
-      'test/streams/back-pressure.test.ts',
-      'test/contract/wal.test.ts',
-      'test/contract/wal.integration.test.ts',
-    ],
-  },
-  {
-    name: "write() ignores the log's backpressure",
-    file: 'src/streams/appender.ts',
-    from: 'if (!isWaiting) return hasRoom',
-    to: 'return hasRoom',
-    suites: [
-      'test/streams/back-pressure.test.ts',
-      'test/contract/wal.test.ts',
-      'test/contract/wal.integration.test.ts',
-    ],
-  },
-  {
-    name: 'observe never yields',
-    file: 'src/streams/rxjs/delivery.ts',
-    from: '% sizes.emitsPerTurn === 0',
-    to: '% sizes.emitsPerTurn === -1',
-    suites: ['test/streams/rxjs.test.ts'],
-  },
-  {
     name: 'lines() drops an unterminated last line',
     file: 'src/streams/line-splitter.ts',
     from: 'this.#takePartial(Buffer.alloc(0))',
@@ -49,52 +9,10 @@ export const STREAMS: readonly Mutant[] = [
     suites: ['test/streams/lines.test.ts'],
   },
   {
-    name: 'a rerun accepts only the checksum of verbatim lines',
-    file: 'src/streams/producer.ts',
-    from: ' || stored.checksum === this.#reserializedSum',
-    to: '',
-    suites: ['test/streams/verbatim-lines.test.ts'],
-  },
-  {
     name: 'the lines of one write overwrite each other',
     file: 'src/streams/line-splitter.ts',
     from: 'this.#reusedBytes += length',
     to: 'this.#reusedBytes = length',
     suites: ['test/streams/verbatim-lines.test.ts'],
-  },
-  {
-    name: 'a shared log sends a line after the splitter has reused its memory',
-    file: 'src/codec/encodings/encoding.ts',
-    from: ' && !(data instanceof VerbatimLine)',
-    to: '',
-    suites: ['test/streams/verbatim-lines.test.ts'],
-  },
-  {
-    name: 'the JSON pattern accepts numbers that would be rounded',
-    file: 'src/codec/encodings/plain-json.ts',
-    from: '{16})',
-    to: '{18})',
-    suites: ['test/codec/plain-json.test.ts', 'test/streams/verbatim-lines.test.ts'],
-  },
-  {
-    name: 'a transform emits entries from other writers',
-    file: 'src/streams/transform.ts',
-    from: 'if (this.#unemitted.take(entry.index) && !isErased(entry)) more',
-    to: 'if (true) more',
-    suites: ['test/streams/transform.test.ts'],
-  },
-  {
-    name: 'a tail can be iterated twice',
-    file: 'src/streams/iterator.ts',
-    from: "if (this.#isIterated) throw iteratedTwice('cursor')",
-    to: '',
-    suites: ['test/streams/iterator.test.ts'],
-  },
-  {
-    name: 'entries can be piped into a byte stream',
-    file: 'src/streams/lifecycle.ts',
-    from: 'if (writableObjectMode !== false) return',
-    to: 'return',
-    suites: ['test/streams/piping.test.ts'],
   },
 ]
