@@ -119,7 +119,7 @@ async function follow(directory: string, signal: AbortSignal): Promise<void> {
 function corruptCaches(directory: string, corruption: ProcessFaults['cacheCorruption']): void {
   if (corruption === 'none' || !existsSync(directory)) return
   const paths = readdirSync(directory)
-    .filter(name => /\.idx$|\.keys$|^header-cache$/.test(name))
+    .filter(name => /\.idx$|\.keys$/.test(name))
     .map(name => join(directory, name))
   const contents = paths.map(path => readFileSync(path))
   for (const [i, path] of paths.entries()) {

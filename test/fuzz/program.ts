@@ -67,7 +67,7 @@ export interface ProcessFaults {
   suspend: boolean
   maxDescriptors: number | undefined
   maxFileBytes: number | undefined
-  /** Applied to the index files and the header cache before the process starts. */
+  /** Applied to the index files before the process starts. */
   cacheCorruption: 'none' | 'remove' | 'truncate' | 'flip' | 'swap' | 'zero'
 }
 

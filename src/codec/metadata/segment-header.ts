@@ -73,11 +73,8 @@ export function areSameHeaders(a: SegmentHeader, b: SegmentHeader): boolean {
   return encodeSegmentHeader(a).equals(encodeSegmentHeader(b))
 }
 
-/** Byte offsets of the header fields within the block. */
-export const HEADER_FIELDS = { ...AT, start: BLOCK_PAYLOAD_OFFSET, end: AT.epochBefore + 24 } as const
-
 /** Writes the header fields into a zeroed block. */
-export function putHeaderFields(block: Buffer, header: SegmentHeader): void {
+function putHeaderFields(block: Buffer, header: SegmentHeader): void {
   const name = Buffer.from(header.encoding, 'utf8')
   block.write(header.logId, AT.logId, 16, 'hex')
   putU64(block, AT.id, header.id)
@@ -133,8 +130,8 @@ export function decodeSegmentHeader(bytes: Buffer): HeaderOutcome {
   return isValid ? { kind: 'ok', header, contentStart } : { kind: 'corrupt' }
 }
 
-/** The inverse of `putHeaderFields()`. Reads only the bytes in the range of `HEADER_FIELDS`. */
-export function getHeaderFields(block: Buffer): SegmentHeader {
+/** The inverse of `putHeaderFields()`. */
+function getHeaderFields(block: Buffer): SegmentHeader {
   // This runs once per segment at startup, before the JIT can inline the checks in Buffer's read methods.
   const view = new DataView(block.buffer, block.byteOffset)
   const u64 = (at: number): number => Number(view.getBigUint64(at, true))
@@ -166,7 +163,6 @@ export function getHeaderFields(block: Buffer): SegmentHeader {
   }
 }
 
-/** Property order matches `predecessorOf`, so that a cached NDJSON header serializes to the same line. */
 function decodePredecessor(view: DataView, u64: (at: number) => number): Predecessor {
   const at = AT.predecessor
   return {

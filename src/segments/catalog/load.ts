@@ -139,11 +139,7 @@ function readStart(file: File, buffer: Buffer): Buffer {
 }
 
 /** Throws WAL_CORRUPT or WAL_UNSUPPORTED_VERSION. */
-export function decodeHeader(
-  path: string,
-  format: Format,
-  bytes: Buffer,
-): { header: SegmentHeader; contentStart: number } {
+function decodeHeader(path: string, format: Format, bytes: Buffer): { header: SegmentHeader; contentStart: number } {
   const outcome = format.decodeHeader(bytes)
   if (outcome.kind === 'ok') return outcome
   if (outcome.kind === 'unsupported') throw unsupportedVersionError(path, outcome.version)

@@ -17,8 +17,8 @@ const MAX_FAILURES = 5
 export async function sweepStructure(seed: number, count: number, only?: number): Promise<StructureOutcome> {
   const outcome: StructureOutcome = { directories: 0, failures: [] }
   const restore = seedRandomBytes(seed)
-  // Lower the thresholds so that small logs have index files and a header cache to corrupt.
-  const restoreSizes = seed % 4 === 0 ? () => undefined : resize({ indexMinBytes: 256, headerCacheMinSegments: 1 })
+  // Lower the threshold so that small logs have index files to corrupt.
+  const restoreSizes = seed % 4 === 0 ? () => undefined : resize({ indexMinBytes: 256 })
   try {
     const { own, others, known } = await takeSnapshots(seed % 3 === 2 ? 'ndjson' : 'binary', seed)
     for (let i = 0; i < count && outcome.failures.length < MAX_FAILURES; i++) {
