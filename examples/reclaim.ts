@@ -1,6 +1,11 @@
 // Keeps a file log of documents near the size of its live data. Copy this file into your project.
 // Moved entries get new indexes and versions, and consumers receive them again. Never use it for events that are counted
-// or have side effects. See docs/guides/disk-space.md.
+// or have side effects.
+// - A run needs room for one more copy of the live data, so do not wait until the disk is full.
+// - Do not combine it with `retention` or your own truncateBefore(). In a shared log, call it in `onOwner`.
+// - It moves nothing while the oldest key is too busy to fold, or a consumer or shipper lags far behind. It does not
+//   wait for followers or a readModel(), which fail with WAL_TRUNCATED if they still need the old entries.
+// - A deleted key is forgotten, so its version returns to 0.
 import type { Entry, EntryInput, Wal, WalError } from 'walrus-wal'
 
 /** Returns at least one entry that can replace all of a key's entries. */

@@ -1,9 +1,9 @@
-import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Wal } from '../../src/index.js'
+import { recipeCode } from '../docs/programs.js'
 import { fromRoot } from '../helpers/project.js'
-import { snippetsOf } from '../helpers/snippets.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
 interface Message {
@@ -23,14 +23,11 @@ afterAll(() => rmSync(directory, { recursive: true }))
 
 let openFollower: (directory: string) => Promise<Follower>
 
-/** Extracts openFollower() from the guide and imports it against the sources. */
+/** Extracts openFollower() from the recipe and imports it against the sources. */
 beforeAll(async () => {
-  const code = snippetsOf('raft.md', readFileSync(fromRoot('docs/guides/raft.md'), 'utf8'))
-    .map(snippet => snippet.code)
-    .find(text => text.includes('function openFollower'))!
-  const program = code.slice(0, code.indexOf('const follower = ')).replace("'walrus-wal'", "'../../src/index.js'")
+  const program = recipeCode('raft').replace("'walrus-wal'", "'../../src/index.js'")
   mkdirSync(fromRoot('build/raft'), { recursive: true })
-  writeFileSync(fromRoot('build/raft/follower.ts'), `${program}\nexport { openFollower }\n`)
+  writeFileSync(fromRoot('build/raft/follower.ts'), program)
   ;({ openFollower } = await import(/* @vite-ignore */ fromRoot('build/raft/follower.ts')))
 })
 
@@ -52,7 +49,7 @@ function stored({ wal }: Follower): Log {
   return Array.from({ length: wal.lastIndex }, (_, i) => wal.getSync(i + 1)).map(({ data, term }) => ({ data, term }))
 }
 
-describe('the Raft follower in the guide', () => {
+describe('the Raft follower of the recipe', () => {
   it.each([1, 2, 3, 4, 5, 6])(
     'keeps acknowledged entries despite duplicate, late and reordered messages (seed %i)',
     async seed => {

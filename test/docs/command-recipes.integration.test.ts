@@ -1,17 +1,17 @@
-// Runs the recipes of docs/guides/command-recipes.md in child processes, with a driver in place of each "Usage" part.
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+// Runs the recipes for commands in child processes, with a driver in place of each "Usage" part.
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { transformSync } from 'rolldown/utils'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { recipeCode } from './programs.js'
 
 beforeAll(assertBuildIsFresh)
 
 /** Returns a function that runs the recipe and a driver, always in the same directory, and parses what it prints. */
-function recipe(heading: string, edit = (code: string) => code) {
-  const section = readFileSync(fromRoot('docs/guides/command-recipes.md'), 'utf8').split(`## ${heading}\n`)[1]!
-  const code = edit(/```ts\n(.*?)\/\/ Usage/s.exec(section)![1]!)
+function recipe(name: string, edit = (code: string) => code) {
+  const code = edit(recipeCode(name))
 
   // Inside the repository, so that the imports resolve.
   mkdirSync(fromRoot('build'), { recursive: true })
@@ -33,7 +33,7 @@ function recipe(heading: string, edit = (code: string) => code) {
 }
 
 it('runs a request with an Idempotency-Key once, for concurrent copies and after a crash', async () => {
-  const run = recipe('Idempotency keys')
+  const run = recipe('idempotency-keys')
   const paid = { status: 200, body: 'The balance is 300' }
   expect(
     await run(`
@@ -54,7 +54,7 @@ it('runs a request with an Idempotency-Key once, for concurrent copies and after
 
 it('releases each unconfirmed reservation once, across crashes', async () => {
   // Each run sets the clock, so no test waits for a deadline or races against one.
-  const run = recipe('Timeouts', code => {
+  const run = recipe('timeouts', code => {
     const clock = `
       import { existsSync } from 'node:fs'
       const realNow = Date.now
@@ -96,7 +96,7 @@ it('releases each unconfirmed reservation once, across crashes', async () => {
 })
 
 it('keeps the states of two releases equal while they share a log', async () => {
-  const run = recipe("Changing an event's shape")
+  const run = recipe('upcasting')
   const states = await run(`
     const { shareWal } = await import('walrus-wal/shared')
     async function start(encoding, toCents, toEvent) {

@@ -14,6 +14,7 @@ import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { killProcess, NatsServer } from '../jetstream/server.js'
+import { recipeCode } from './programs.js'
 
 const KILLS = 6
 const PER_ROUND = 150
@@ -45,7 +46,7 @@ function createBridge(heading: string, driver: string) {
   const cwd = mkdtempSync(fromRoot('build/inbox-'))
   onTestFinished(() => rmSync(cwd, { recursive: true }))
   const loop = codeOf('docs/reference/sources.md', heading).replace(/^import type \{ Redis/m, 'import { Redis')
-  const source = codeOf('docs/guides/recipes.md', 'Inbox') + loop + killSwitch + driver
+  const source = recipeCode('inbox') + loop + killSwitch + driver
   writeFileSync(join(cwd, 'bridge.mjs'), transformSync('bridge.ts', source).code)
   return {
     async crash(round: number) {

@@ -10,6 +10,11 @@ export function sample(page: string, marker: string): string {
   return Array.from(blocks, ([, code]) => code!).find(code => code.includes(marker))!
 }
 
+/** Returns a file of examples/recipes without its "Usage" part. */
+export function recipeCode(name: string): string {
+  return readFileSync(fromRoot('examples/recipes', `${name}.ts`), 'utf8').split('// Usage')[0]!
+}
+
 /** Returns a new directory that has the program as main.mjs. */
 export function writeProgram(source: string): string {
   const cwd = programDirectory()

@@ -8,18 +8,24 @@ import { transformSync } from 'rolldown/utils'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { recipeCode } from './programs.js'
 
-const sections = ['recipes.md', 'exactly-once-ingestion.md'].flatMap(name =>
-  readFileSync(fromRoot('docs/guides', name), 'utf8').split(/^## /m),
-)
+const ingestion = readFileSync(fromRoot('docs/guides/exactly-once-ingestion.md'), 'utf8').split(/^## /m)
+const [, importer] = /```ts\n(.*?)\/\/ Usage/s.exec(ingestion.find(section => section.startsWith('From a file'))!)!
 
 // The Outbox recipe refers to the first sample of the webhooks guide.
-const [webhookSender] = /```ts\n.*?(?=```)/s.exec(readFileSync(fromRoot('docs/guides/webhooks.md'), 'utf8'))!
-const outboxAt = sections.findIndex(section => section.startsWith('Outbox'))
-sections[outboxAt] =
-  `Outbox\n${webhookSender!.replace('const allowIP', "process.env.ALLOW_IPS = '127.0.0.1'\n$&")}// Usage`
+const [, webhookSender] = /```ts\n(.*?)```/s.exec(readFileSync(fromRoot('docs/guides/webhooks.md'), 'utf8'))!
 
-const drivers = {
+const sources = {
+  'In-memory view': recipeCode('in-memory-view'),
+  'Exactly-once view': recipeCode('exactly-once-view'),
+  Outbox: webhookSender!.replace('const allowIP', "process.env.ALLOW_IPS = '127.0.0.1'\n$&"),
+  Inbox: recipeCode('inbox'),
+  'Graceful shutdown': recipeCode('graceful-shutdown'),
+  'From a file': importer!,
+}
+
+const drivers: Record<keyof typeof sources, string> = {
   'In-memory view': `
     while (wal.lastIndex < count) {
       await retry(() => wal.append({ account: 'a', cents: 1 }))
@@ -121,8 +127,7 @@ function setup(recipe: keyof typeof drivers, driver = drivers[recipe]) {
   mkdirSync(fromRoot('build'), { recursive: true })
   const cwd = mkdtempSync(fromRoot('build/recipe-'))
   onTestFinished(() => rmSync(cwd, { recursive: true }))
-  const [, source] = /```ts\n(.*?)\/\/ Usage/s.exec(sections.find(section => section.startsWith(recipe))!)!
-  const { code } = transformSync('recipe.ts', source!.replace("'walrus-wal'", "'./harness.mjs'") + driver)
+  const { code } = transformSync('recipe.ts', sources[recipe].replace("'walrus-wal'", "'./harness.mjs'") + driver)
   writeFileSync(join(cwd, 'recipe.mjs'), code)
   writeFileSync(join(cwd, 'harness.mjs'), harness)
   const run = async (count: number, fault = 'none') => {
@@ -137,11 +142,6 @@ function setup(recipe: keyof typeof drivers, driver = drivers[recipe]) {
 }
 
 beforeAll(assertBuildIsFresh)
-
-it('has a driver for every recipe with a usage section', () => {
-  const titles = sections.filter(section => section.includes('// Usage')).map(section => section.split('\n')[0])
-  expect(titles).toEqual(Object.keys(drivers))
-})
 
 describe.each(Object.keys(drivers) as (keyof typeof drivers)[])('%s', recipe => {
   it('loses and duplicates nothing after a rejected append and a second run', async () => {

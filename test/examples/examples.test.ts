@@ -27,6 +27,11 @@ it('lists every example in the README', () => {
   expect(examples.filter(name => !readme.includes(`(${name})`))).toEqual([])
 })
 
+it('lists every recipe in its guide', () => {
+  const guide = readFileSync(fromRoot('docs/guides/recipes.md'), 'utf8')
+  expect(readdirSync(fromRoot('examples/recipes')).filter(name => !guide.includes(`/recipes/${name})`))).toEqual([])
+})
+
 it('runs the first example with npm start', async () => {
   const { ended, output } = await runNode(['scripts/demo.mjs'], { cwd: projectRoot, timeoutMs: 100_000 })
   expect(ended, output).toBe(0)
@@ -42,7 +47,6 @@ it.each(runnable)('%s passes its own assertions', async name => {
 it.each([
   ['11-kafka-ingestion.ts', 'exactly-once-ingestion.md'],
   ['key-value-store.ts', 'durable-in-memory-state.md'],
-  ['yjs-store.ts', 'disk-space.md'],
 ])('prints the tested %s unchanged in %s', (file, page) => {
   const example = readFileSync(fromRoot('examples', file), 'utf8')
   expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))

@@ -1,11 +1,6 @@
-# Storage for Raft
-
-`term`, `appendEntries()`, `truncateAfter()` and `reset()` provide the log operations that Raft needs. This example
-implements the receiving side of AppendEntries (Ongaro and Ousterhout, *In Search of an Understandable Consensus
-Algorithm*, figure 2). Messages can be duplicated or reordered, so it truncates only at the first entry whose term
-conflicts.
-
-```ts
+// The receiving side of AppendEntries (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm",
+// figure 2). Messages can be duplicated or reordered, so it truncates only at the first entry whose term conflicts.
+// Keep the default `sync: 'always'`, because a Raft node must not forget an entry that it has acknowledged.
 import { json, openWal, text } from 'walrus-wal'
 
 interface Message {
@@ -21,8 +16,9 @@ interface HardState {
   votedFor: string | null
 }
 
-async function openFollower(directory: string, startIndex = 1) {
+export async function openFollower(directory: string, startIndex = 1) {
   const wal = await openWal(directory, { encoding: text(), startIndex })
+  // The term and the vote are in a second log, because they must survive a truncation of the first.
   const votes = await openWal(`${directory}-votes`, { encoding: json<HardState>() })
 
   let hard: HardState = { term: 0, votedFor: null }
@@ -87,6 +83,7 @@ async function openFollower(directory: string, startIndex = 1) {
   return { wal, receive, close, hard: () => hard }
 }
 
+// Usage
 // The entries up to 100 are in a snapshot.
 const follower = await openFollower('raft', 101)
 
@@ -105,11 +102,3 @@ console.log(await follower.receive(two), follower.wal.getSync(102).data) // fals
 // InstallSnapshot has delivered the state up to entry 500.
 await follower.wal.reset(501)
 await follower.close()
-```
-
-The current term and vote are stored in a second log, whose last entry is the current value. They must survive
-truncation of the main log.
-
-Keep the default `sync: 'always'`, because a Raft node must not forget an entry that it has acknowledged. While
-`truncateAfter()` or `reset()` is running, appends reject with `WAL_BACKPRESSURE`. That is another reason to handle one message
-at a time.
