@@ -20,7 +20,7 @@ const CHECK_MS = 1000
 const QUIET_MS = 2000
 
 /**
- * Finds commits that a killed writer left after its last watermark. The watermark lags by up to 10 ms, which can be
+ * Finds commits that a killed writer left after its last watermark. The watermark lags by a few milliseconds, which can be
  * thousands of entries. Nothing is scanned while the writer is alive, because only it knows which commits succeeded.
  */
 export class DeadWriterScan {

@@ -211,7 +211,7 @@ export const CONTROLS: readonly Control[] = [
       {
         file: 'src/segments/writing/segment-store.js',
         from: 'if (this.isDsync)',
-        to: "const { offset, lastIndex: index } = end;\n        void this.#config.watermark.update({ logId: this.logId, epoch: this.epoch, segmentId: this.active.id, offset, index }, 'now');\n        if (this.isDsync)",
+        to: 'const { offset, lastIndex: index } = end;\n        this.#config.watermark.update({ logId: this.logId, epoch: this.epoch, segmentId: this.active.id, offset, index });\n        void this.flushWatermark();\n        if (this.isDsync)',
       },
     ],
     args: crash('--policy', 'interval'),
@@ -222,7 +222,7 @@ export const CONTROLS: readonly Control[] = [
       {
         file: 'src/segments/writing/segment-store.js',
         from: 'if (this.isSynced)',
-        to: "this.#recoveryStart = this.#nextRecoveryStart();\n        await this.publishWatermark(this.watermark.index, 'now');\n        if (this.isSynced)",
+        to: 'this.#recoveryStart = this.#nextRecoveryStart();\n        this.publishWatermark(this.watermark.index);\n        await this.flushWatermark();\n        if (this.isSynced)',
       },
       {
         file: 'src/segments/recovery/tail.js',
