@@ -110,6 +110,62 @@ export function readModelSuite(connect: (path: string) => Database): void {
     expect(view.stored()).toBe(0)
   })
 
+  it('never starts a lazy query that apply returns', async () => {
+    const wal = await open()
+    await fill(wal, 2)
+    const then = vi.fn()
+    // Some libraries extend Promise, and start their work in then() too.
+    class LazyPromise extends Promise<void> {
+      constructor() {
+        super(resolve => resolve())
+      }
+    }
+    for (const query of [{ then }, Object.assign(new LazyPromise(), { then })]) {
+      const view = sums(wal, { afterApply: () => query })
+      await expect(view.catchUp()).rejects.toThrow(/entry 1 of key 'k'.*\.run\(\)/)
+    }
+    await turns(1)
+    expect(then).not.toHaveBeenCalled()
+  })
+
+  it('never calls an async function, which would write after the rollback', async () => {
+    const wal = await open()
+    await fill(wal, 2)
+    let calls = 0
+    await expect(sums(wal, { apply: async () => calls++ }).catchUp()).rejects.toThrow(/must be synchronous/)
+    expect(calls).toBe(0)
+  })
+
+  it('names the entry for which apply fails', async () => {
+    const wal = await open()
+    await fill(wal, 2)
+    await fill(wal, 2, 'k2')
+    const cause = new Error('UNIQUE constraint failed')
+    const afterApply = (index: number) => {
+      if (index === 3) throw cause
+    }
+    const message = "apply() failed at entry 3 of key 'k2': UNIQUE constraint failed"
+    await expect(sums(wal, { afterApply }).catchUp()).rejects.toMatchObject({ message, index: 3, key: 'k2', cause })
+  })
+
+  it('refuses an asynchronous driver', async () => {
+    const wal = await open()
+    await fill(wal, 1)
+    const later = () => Promise.reject(new Error('late'))
+    const statement = { get: () => undefined, run() {} }
+    const drivers = [
+      { exec: later, prepare: () => expect.fail('no such table') },
+      { exec() {}, prepare: later },
+      { exec() {}, prepare: () => ({ ...statement, get: later }) },
+      { exec() {}, prepare: () => ({ ...statement, run: later }) },
+      { exec() {}, prepare: () => ({ ...statement, get: () => statement }) },
+    ]
+    for (const database of drivers) {
+      const catchUp = async () => readModel(wal, { database: database as never, apply() {} })()
+      await expect(catchUp()).rejects.toThrow(/asynchronous driver/)
+    }
+  })
+
   it('skips nothing if apply hides an error that has rolled the transaction back', async () => {
     const wal = await open()
     await fill(wal, 5)

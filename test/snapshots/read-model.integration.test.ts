@@ -4,7 +4,8 @@ import { rmSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import { json, openWal } from '../../src/index.js'
+import { json, openWal, readModel } from '../../src/index.js'
+import { openMemoryWal } from '../../src/testing/index.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { type Database, readModelSuite, sumsIn } from './read-model-suite.js'
@@ -33,6 +34,24 @@ function startWorker(...args: string[]) {
 }
 
 describe('better-sqlite3', () => readModelSuite(path => connect(DRIVERS['better-sqlite3'], path)))
+
+it('runs no query of Drizzle that lacks run()', async () => {
+  const load = createRequire(DRIVERS['better-sqlite3'])
+  const { integer, sqliteTable } = load('drizzle-orm/sqlite-core')
+  const database = connect(DRIVERS['better-sqlite3'], ':memory:')
+  database.exec('CREATE TABLE payments (cents INTEGER)')
+  const db = load('drizzle-orm/better-sqlite3').drizzle(database)
+  const payments = sqliteTable('payments', { cents: integer() })
+  const insert = ({ data }: { data: number }) => db.insert(payments).values({ cents: data })
+
+  await using wal = await openMemoryWal({ encoding: json<number>() })
+  await wal.append(100)
+  for (const apply of [insert, async (entry: { data: number }) => insert(entry)])
+    await expect(readModel(wal, { database, apply })()).rejects.toThrow(/must be synchronous/)
+
+  await readModel(wal, { database, apply: entry => db.transaction(() => insert(entry).run()) })()
+  expect(db.select().from(payments).all()).toEqual([{ cents: 100 }])
+})
 
 it.each(Object.entries(DRIVERS))(
   'lets three workers read their writes through six kills, with %s',
