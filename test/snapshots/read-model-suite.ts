@@ -1,10 +1,11 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterEach, beforeEach, expect, it, vi } from 'vitest'
+import { afterEach, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { repairWal } from '../../src/admin/index.js'
 import { followWal, json, type ReadableWal, type ReadModelOptions, readModel, type Wal } from '../../src/index.js'
 import { shareWal } from '../../src/shared/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { systemClock } from '../../src/util/clock.js'
 import { closeAfterEach, directory, type LogOptions, openLog } from '../helpers/open-log.js'
 import { CAN_SHARE } from '../helpers/platform.js'
 import { flipBit } from '../helpers/small-log.js'
@@ -100,6 +101,32 @@ export function readModelSuite(connect: (path: string) => Database): void {
     expect(view.stored()).toBe(3000)
     failsAt = 0
     expect(await view.current()).toBe(9000)
+  })
+
+  it.each([
+    ['takes all batches that it can', 0, [3000]],
+    ['of a slow apply ends with a batch, and lets the event loop turn', 0.02, [1500, 1500]],
+  ])('a transaction %s', async (_, msPerEntry, expected) => {
+    const wal = await open()
+    for (let i = 0; i < 10; i++)
+      await wal.appendBatch(new Array(300).fill(1), { key: 'k', headers: { pad: 'x'.repeat(99) } })
+
+    let now = 0
+    const clock = vi.spyOn(systemClock, 'monotonic').mockImplementation(() => now)
+    onTestFinished(() => clock.mockRestore())
+    const entriesPerTurn: number[] = []
+    let count = 0
+    const afterApply = () => {
+      now += msPerEntry
+      if (count++ > 0) return
+      setImmediate(() => {
+        entriesPerTurn.push(count)
+        count = 0
+      })
+    }
+    await sums(wal, { afterApply }).catchUp()
+    await turns(1)
+    expect(entriesPerTurn).toEqual(expected)
   })
 
   it('rolls back an apply that returns a promise', async () => {
