@@ -12,6 +12,8 @@ import type { Entry, EntryInput, Wal, WalError } from 'walrus-wal'
 export type Merge<Out, In> = (entries: Entry<Out>[]) => Replacement<In>[] | Promise<Replacement<In>[]>
 type Replacement<In> = Pick<EntryInput<In>, 'data' | 'headers' | 'timestamp'>
 
+const unmerged = <Out>(entries: Entry<Out>[]) => entries
+
 const MAX_ATTEMPTS = 20
 /** Folds that run at the same time share their commits. */
 const CONCURRENCY = 64
@@ -108,14 +110,12 @@ export async function fold<In, Out extends In>(
 }
 
 /**
- * Once more than half of the log is dead, folds every key and deletes the old segments. By default, the entries are
- * copied as they are. Every entry of the log needs a key, and each key must fit in one batch. A crash at any point loses
- * nothing. Each call reads all live data, so call it rarely, and one at a time.
+ * Once more than half of the log is dead, folds every key and deletes the old segments. By default, or if the merged
+ * form is too large, the entries are copied as they are. Every entry of the log needs a key, and each key must fit in one
+ * batch. A crash at any point loses nothing.
+ * Each call reads all live data, so call it rarely, and one at a time.
  */
-export async function reclaim<In, Out extends In>(
-  wal: Wal<Out, In>,
-  merge: Merge<Out, In> = entries => entries,
-): Promise<void> {
+export async function reclaim<In, Out extends In>(wal: Wal<Out, In>, merge: Merge<Out, In> = unmerged): Promise<void> {
   // The active segment is never deleted, so seal it if nothing in the log is live.
   const firstLiveIndex = await wal.firstLiveIndex()
   if (firstLiveIndex > wal.committedIndex) await wal.rotate()
@@ -146,7 +146,7 @@ export async function reclaim<In, Out extends In>(
   await wal.rotate()
 
   // If the oldest key is too busy to move, nothing can be freed, and each call would add another copy of the others.
-  await fold(wal, oldest.key!, merge)
+  await move(wal, oldest.key!, merge)
   if (oldest.version! >= (await wal.versions(oldest.key!)).first) return
 
   // The oldest keys move first.
@@ -154,12 +154,23 @@ export async function reclaim<In, Out extends In>(
   const errors: unknown[] = []
   const work = async () => {
     while (rest.length > 0 && errors.length === 0)
-      await fold(wal, rest.pop()!.key, merge).catch(error => errors.push(error))
+      await move(wal, rest.pop()!.key, merge).catch(error => errors.push(error))
   }
   await Promise.all(Array.from({ length: CONCURRENCY }, work))
   if (errors.length > 0) throw errors[0]
 
   await wal.truncateBefore(await wal.firstLiveIndex())
+}
+
+/** A key that stayed behind would keep the dead entries of all other keys on disk. */
+async function move<In, Out extends In>(wal: Wal<Out, In>, key: string, merge: Merge<Out, In>): Promise<void> {
+  try {
+    await fold(wal, key, merge)
+  } catch (error) {
+    const { code } = error as WalError
+    if (code !== 'WAL_ENTRY_TOO_LARGE' && code !== 'WAL_BATCH_TOO_LARGE') throw error
+    await fold(wal, key, unmerged)
+  }
 }
 
 async function measureKeys<In, Out>(wal: Wal<Out, In>) {

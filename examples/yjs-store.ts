@@ -28,7 +28,9 @@ export async function openDocuments(directory: string) {
       Y.decodeUpdate(update) // Throws for a malformed update, which would make every later load fail.
       await yieldToFold(wal, name)
       const { version } = await wal.appendBatch([update], { key: name })
-      if (version % FOLD_AFTER === 0) await fold(wal, name, merge)
+      if (version % FOLD_AFTER !== 0) return
+      // The update is stored even if this fails, as it does for a document that is too large for one entry.
+      await fold(wal, name, merge).catch(error => console.error(`cannot fold document ${name}:`, error))
     },
 
     async delete(name: string): Promise<void> {

@@ -1,10 +1,13 @@
-import { readFileSync } from 'node:fs'
-import { expect, it, vi } from 'vitest'
+import { readFileSync, rmSync } from 'node:fs'
+import { expect, it, onTestFinished, vi } from 'vitest'
+import * as Y from 'yjs'
 import { fold, readKey, reclaim, yieldToFold } from '../../examples/reclaim.js'
+import { openDocuments } from '../../examples/yjs-store.js'
 import type { Entry, Wal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { walError } from '../helpers/waiting.js'
 
 const track = closeAfterEach(() => undefined)
@@ -85,6 +88,35 @@ it('keeps the log near the size of its live data, despite an idle key', async ()
   const { lastIndex } = wal
   await reclaim(wal)
   expect([wal.lastIndex, await read(wal, 'idle')]).toEqual([lastIndex, 'idle'])
+})
+
+it('moves keys unmerged whose merged entry would be too large', async () => {
+  const wal = track(await openLog(new SimulatedFileSystem(), { reserveBytes: 0, maxEntryBytes: 1500 }))
+  const part = 'p'.repeat(1000)
+  for (const key of ['oldest', 'later']) await wal.appendBatch([part, part], { key })
+  await addGarbage(wal)
+  await reclaim(wal, join)
+  expect(wal.stats().usedBytes).toBeLessThan(20_000)
+  expect([await read(wal, 'oldest'), await read(wal, 'later')]).toEqual([part + part, part + part])
+})
+
+it('acknowledges an edit of a Yjs document that is too large to fold', async () => {
+  const directory = tempDirectory('yjs')
+  const documents = await openDocuments(directory)
+  const printed = vi.spyOn(console, 'error').mockImplementation(() => undefined)
+  onTestFinished(async () => {
+    printed.mockRestore()
+    await documents.close()
+    rmSync(directory, { recursive: true })
+  })
+
+  const document = new Y.Doc()
+  const stored: Promise<void>[] = []
+  document.on('update', update => stored.push(documents.store('large', update)))
+  for (let n = 0; n < 100; n++) document.getMap().set(`${n}`, new Uint8Array(170_000))
+  await Promise.all(stored)
+  expect(printed.mock.calls).toMatchObject([[expect.any(String), { code: 'WAL_ENTRY_TOO_LARGE' }]])
+  expect((await documents.load('large')).getMap().size).toBe(100)
 })
 
 it('frees the space once the last key is deleted', async () => {
