@@ -1,17 +1,15 @@
 // Measures how the archive scales. Run after a build:
 //
-//   node bench/archive.mjs [metadata] [objects] [throughput] [replica] [--objects 1000000]
+//   node bench/archive.mjs [metadata] [objects] [throughput] [--objects 1000000]
 import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'
-import { once } from 'node:events'
 import { cpSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
 import { crc32, deflateRawSync, inflateRawSync } from 'node:zlib'
 import { openWal } from '../dist/index.js'
-import { directoryStore, replicateWal, restoreWal, shipWal, verifyArchive } from '../dist/ship.js'
+import { directoryStore, restoreWal, shipWal, verifyArchive } from '../dist/ship.js'
 import { SimulatedFileSystem } from '../dist/testing.js'
 
 const { values, positionals } = parseArgs({
@@ -135,27 +133,7 @@ async function throughput() {
   await wal.close()
 }
 
-/** Time from an acknowledged append until the entry is durable in a replica. */
-async function replica() {
-  mkdirSync(join(root, 'replicated'))
-  const store = directoryStore(join(root, 'replicated'))
-  const wal = await openWal(join(root, 'primary'))
-  const shipper = await shipWal(wal, store, { intervalMs: 200 })
-  const copy = await replicateWal(store, join(root, 'replica'), { pollIntervalMs: 200 })
-  const lags = []
-  for (let i = 0; i < 40; i++) {
-    await setTimeout(Math.random() * 200)
-    const index = await wal.append('entry')
-    const start = performance.now()
-    while (copy.lastIndex < index) await once(copy, 'update')
-    lags.push(Math.round(performance.now() - start))
-  }
-  lags.sort((a, b) => a - b)
-  console.log(`replica lag with 200 ms intervals: median ${lags[20]} ms, max ${lags.at(-1)} ms`)
-  for (const resource of [copy, shipper, wal]) await resource.close()
-}
-
-const benchmarks = { metadata, objects, throughput, replica }
+const benchmarks = { metadata, objects, throughput }
 try {
   for (const name of positionals.length > 0 ? positionals : Object.keys(benchmarks)) await benchmarks[name]()
 } finally {

@@ -13,8 +13,8 @@ interface PositionWaitConfig {
 }
 
 /**
- * Watches a cursor that waits beyond the end of a follower. Either the follower lags, as that of a replica does, or the
- * log was restored from an older backup.
+ * Watches a cursor that waits beyond the end of a follower. Either the follower lags, or the log was
+ * restored from an older backup.
  *
  * The first write after a restore starts an epoch, which fails the cursor. Until then the two cases look alike, so the
  * consumer only counts as stalled.

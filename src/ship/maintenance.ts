@@ -90,7 +90,7 @@ export class Maintenance {
     }
 
     const limits = { maxBytes: objectMaxBytes, maxSpanMs: Math.min(24 * HOUR_MS, maxAgeMs / 4) }
-    // The newest block stays uncompacted, so that replicas and lagging listings can find its objects by number.
+    // The newest block stays uncompacted, so that readers with a lagging listing can find its objects by number.
     while (!this.#isCompactionPaused && this.#nextBlockEnd + BLOCK_WIDTH <= archive.lastSequence) {
       const blockEnd = this.#nextBlockEnd
       this.#nextBlockEnd += BLOCK_WIDTH

@@ -30,7 +30,7 @@ const optionRules = { ...archiveRules, maxAgeMs: { ...rules.duration, required: 
 
 /**
  * Deletes the objects that no restore point of the last `maxAgeMs` needs. The newest state is always kept, including
- * entries of any age that are still in the log. Safe to run beside a shipper, restores and replicas.
+ * entries of any age that are still in the log. Safe to run beside a shipper and restores.
  *
  * This is how an operator confirms that time has really passed, so unlike a shipper it trusts the wall clock. A clock
  * that is ahead shortens the window. For unattended pruning, use the shipper's `retention.maxAgeMs`.

@@ -4,14 +4,7 @@ import { join } from 'node:path'
 import type { NatsConnection } from '@nats-io/transport-node'
 import { followWal, openWal, text } from '../../src/index.js'
 import { followJetStreamWal, openJetStreamWal } from '../../src/jetstream/index.js'
-import {
-  directoryStore,
-  replicateWal,
-  restoreWal,
-  shipWal,
-  type WalReplica,
-  type WalShipper,
-} from '../../src/ship/index.js'
+import { directoryStore, restoreWal, shipWal, type WalShipper } from '../../src/ship/index.js'
 import { MemoryStorage, type MemoryWal, openMemoryWal } from '../../src/testing/index.js'
 import type { Backend } from './runner.js'
 
@@ -52,8 +45,8 @@ export function jetStreamBackend(root: string, connection: NatsConnection): Back
 }
 
 /**
- * A file log that ships continuously. Every comparison checks a restore and a follower of a read replica. Between
- * programs it fails over: first to a restored log, then to the promoted replica.
+ * A file log that ships continuously. Every comparison checks a restore. Between programs it fails over, in turn by a
+ * takeover and by a promotion.
  */
 export function archiveBackend(root: string): Backend {
   mkdirSync(join(root, 'archive'), { recursive: true })
@@ -62,7 +55,6 @@ export function archiveBackend(root: string): Backend {
   let directory = newDirectory()
   let takeOver = false
   let shipper: WalShipper
-  let replica: WalReplica | undefined
   return {
     scratch: root,
     async open(options) {
@@ -71,26 +63,14 @@ export function archiveBackend(root: string): Backend {
       takeOver = false
       return wal
     },
-    async follow() {
-      await shipper.flush()
-      replica ??= await replicateWal(store, newDirectory(), { pollIntervalMs: 10 })
-      return followWal(replica.directory, { encoding })
-    },
     async restore() {
       await shipper.flush()
-      await replica?.sync()
       return openWal((await restoreWal(store, newDirectory())).directory, { encoding })
     },
     async failOver(count) {
       await shipper.close()
       takeOver = count % 2 === 1
-      if (takeOver) directory = (await restoreWal(store, newDirectory())).directory
-      else {
-        await using promoted = await replica!.promote({ encoding })
-        directory = promoted.directory
-        replica = undefined
-      }
+      directory = (await restoreWal(store, newDirectory(), { promote: !takeOver })).directory
     },
-    dispose: async () => replica?.close(),
   }
 }

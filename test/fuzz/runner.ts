@@ -46,7 +46,6 @@ export interface Backend {
   restore?(): Promise<WalReader<string>>
   /** Replaces the closed log with a copy. Called between programs, counting from 1. */
   failOver?(count: number): Promise<void>
-  dispose?(): Promise<void>
   setDisk?(state: 'ok' | 'full'): void
   /** Records progress outside the process, before and after each change. */
   record?(record: LedgerRecord): void
@@ -83,7 +82,6 @@ const encoding = text()
 export async function runPrograms(backend: Backend, programs: readonly Program[], initial = EMPTY_LOG): Promise<void> {
   let model = new Model(initial, programs[0]!.options.retention !== undefined)
   const trace: string[] = []
-  await using _cleanup = { [Symbol.asyncDispose]: async () => backend.dispose?.() }
   for (const [i, program] of programs.entries()) {
     const restoreTuning = resize(program.smallBuffers ? SMALL : {})
     trace.push(`options ${JSON.stringify({ ...program.options, smallBuffers: program.smallBuffers })}`)

@@ -4,7 +4,7 @@ import { expect, it, onTestFinished, vi } from 'vitest'
 import { backupWal, inspectWal, repairWal, trimWal, verifyWal } from '../../src/admin/index.js'
 import { followWal, openWal } from '../../src/index.js'
 import { shareWal } from '../../src/shared/index.js'
-import { replicateWal, restoreWal, verifyArchive } from '../../src/ship/index.js'
+import { restoreWal, verifyArchive } from '../../src/ship/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { toSimulatedPath } from '../../src/testing/simulation/path.js'
 import { ManualClock } from '../helpers/manual-clock.js'
@@ -33,7 +33,6 @@ it('refuses a big-endian CPU before it creates or decodes anything', async () =>
     () => trimWal(log, { before: 1 }),
     () => backupWal(log, target),
     () => restoreWal(new MemoryStore(), target),
-    () => replicateWal(new MemoryStore(), target),
     () => verifyArchive(new MemoryStore()),
   ]
   for (const call of calls) expect((await walError(call(), 'WAL_UNSUPPORTED')).message).toContain('little-endian')
@@ -59,11 +58,10 @@ it.runIf(IS_LINUX)('works with the device numbers of libuv 1.49 and the lock fil
     const store = ship.directoryStore('archive')
     await (await ship.shipWal(wal, store)).close()
     await wal.close()
-    const replica = await ship.replicateWal(store, 'replica')
-    await replica.close()
-    console.log('erased', erasedEntries, 'replicated', replica.lastIndex)`
+    const { lastIndex } = await ship.restoreWal(store, 'promoted', { promote: true })
+    console.log('erased', erasedEntries, 'promoted', lastIndex)`
   const outcome = await runNodeInTempDir(['--input-type=module', '--eval', script], 60_000)
-  expect(JSON.stringify(outcome)).toContain('erased 1 replicated 2')
+  expect(JSON.stringify(outcome)).toContain('erased 1 promoted 2')
 })
 
 // A leftover owner file would name this process, which is alive, so the next writer would wait for it to be fenced.

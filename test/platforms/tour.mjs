@@ -20,7 +20,7 @@ import { backupWal, inspectWal, repairWal, trimWal, verifyWal } from 'walrus-wal
 import { forwardToHttp } from 'walrus-wal/http'
 import { inspectorFor } from 'walrus-wal/inspector'
 import { shareWal } from 'walrus-wal/shared'
-import { directoryStore, pruneArchive, replicateWal, restoreWal, shipWal, verifyArchive } from 'walrus-wal/ship'
+import { directoryStore, pruneArchive, restoreWal, shipWal, verifyArchive } from 'walrus-wal/ship'
 import { SimulatedFileSystem } from 'walrus-wal/testing'
 
 const CLI = fileURLToPath(new URL('../../dist/cli/walrus.cjs', import.meta.url))
@@ -388,25 +388,19 @@ const steps = {
     }
   },
 
-  async 'replica beside a follower'(log, root) {
+  async failover(log, root) {
     const store = directoryStore(newDirectory(join(root, 'archive')))
     const wal = await open(log)
     const shipper = keep(await shipWal(wal, store, { logger }))
     await fill(wal, 1)
     await shipper.flush()
-    const replica = keep(await replicateWal(store, join(root, 'replica'), { logger }))
-    const follower = await follow(replica.directory)
 
-    for (let round = 0; round < 4; round++) {
-      if (round % 2 === 1) await fill(wal, 1)
-      await wal.append(row(wal.lastIndex + 1))
-      await shipper.flush()
-      await replica.sync()
-      await follower.catchUp()
-      await assertIntact(follower)
-    }
-    await shipper.close()
-    await assertIntact(keep(await replica.promote({ encoding })))
+    const { directory, lastIndex } = await restoreWal(store, join(root, 'promoted'), { promote: true })
+    assert.equal(lastIndex, wal.lastIndex)
+    await assert.rejects(shipper.flush(), { code: 'WAL_FENCED' })
+    const promoted = await open(directory)
+    await (await shipWal(promoted, store, { logger })).close()
+    await assertIntact(promoted)
   },
 
   async 'sharing and calls'(log, root) {

@@ -1,5 +1,4 @@
-import { spawn, spawnSync } from 'node:child_process'
-import { once } from 'node:events'
+import { spawnSync } from 'node:child_process'
 import { appendFileSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { nodeFileSystem } from '../../src/file-system/node.js'
@@ -108,22 +107,13 @@ describe('archive commands', () => {
     await fails('ship log s3://bucket/log --endpoint http://127.0.0.1:1 --once --timeout 500ms', 'WAL_TIMEOUT')
   })
 
-  it('restore --follow keeps up, and --promote resumes after it is killed', async () => {
-    assertBuildIsFresh()
-    const ship = () => succeeds('append log', 'a\n').then(() => succeeds('ship log archive --once'))
-    await ship()
-    const args = [fromRoot('dist/cli/walrus.cjs'), ...'restore archive replica --follow --interval 20'.split(' ')]
-    const child = spawn(process.execPath, args)
-    onTestFinished(() => void child.kill('SIGKILL'))
-    await once(child.stderr, 'data')
-    await ship()
-    await expect.poll(() => indexes('cat replica'), { timeout: 20_000 }).toEqual([1, 2])
-    child.kill('SIGKILL')
-    await once(child, 'exit')
-    await ship()
-    await succeeds('restore archive replica --promote')
-    expect(await indexes('cat replica')).toEqual([1, 2, 3])
-    await succeeds('ship replica archive --once')
+  it('restore --promote takes the place of the owner', async () => {
+    await succeeds('append log', 'a\nb\n')
+    await succeeds('ship log archive --once')
+    await succeeds('restore archive promoted --promote')
+    expect(await indexes('cat promoted')).toEqual([1, 2])
+    await fails('ship log archive --once', 'WAL_FENCED')
+    await succeeds('ship promoted archive --once')
   })
 
   it.each([
@@ -132,8 +122,7 @@ describe('archive commands', () => {
     ['ship log archive --key-id a', '--key-id'],
     ['ship log archive --region x', '--region'],
     ['prune archive --max-age 7', '--max-age'],
-    ['restore archive log --follow --index 1', '--index'],
-    ['restore archive log --interval 5', '--interval'],
+    ['restore archive log --promote --index 1', '--index'],
     ['restore backup log --key-file key', '--key-file'],
   ])('reject "%s"', fails)
 })

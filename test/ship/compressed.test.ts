@@ -1,10 +1,9 @@
 import { expect, it } from 'vitest'
-import { followWal, text } from '../../src/index.js'
 import { isGzip } from '../helpers/compressed.js'
 import { ArchiveFixture, everyChange, expectSameLog, fill } from './fixture.js'
 
 it.each(['binary', 'ndjson'] as const)(
-  'ships, restores and replicates a %s log whose segments are compressed before and between uploads',
+  'ships and restores a %s log whose segments are compressed before and between uploads',
   async format => {
     const fixture = new ArchiveFixture()
     const wal = await fixture.open({ format })
@@ -17,7 +16,6 @@ it.each(['binary', 'ndjson'] as const)(
     expect(isGzip(fixture.fs.contents(wal.segments()[0]!.path))).toBe(true)
     let shipper = await fixture.ship(wal)
     await shipper.flush()
-    const replica = await fixture.replicate()
     for (const change of everyChange(wal)) {
       await change()
       await shipper.flush()
@@ -29,8 +27,5 @@ it.each(['binary', 'ndjson'] as const)(
       await shipper.flush()
       await expectSameLog(await fixture.restored(), wal)
     }
-    await replica.sync()
-    await using follower = await followWal(replica.directory, { fileSystem: fixture.fs, encoding: text() })
-    await expectSameLog(follower, wal)
   },
 )

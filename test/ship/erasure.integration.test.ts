@@ -39,7 +39,7 @@ class Child {
       this.#process.send(command, () => {}) // A failure shows as an exit.
       const result = await Promise.race([answer, this.#exit])
       if (typeof result === 'number') return result
-      expect(result, `exit of the ${this.#setup.role}`).toEqual([null, 'SIGKILL'])
+      expect(result, 'exit of the service').toEqual([null, 'SIGKILL'])
       this.kills.push(this.#killPoints.shift()!)
       this.#process = undefined
     }
@@ -119,7 +119,7 @@ describe('erasing one customer from a busy log', () => {
     await server.start()
     const root = tempDirectory('erasure')
     onTestFinished(() => rmSync(root, { recursive: true }))
-    const [log, copy, restored] = [join(root, 'log'), join(root, 'replica'), join(root, 'restored')]
+    const [log, restored] = [join(root, 'log'), join(root, 'restored')]
     const location = { endpoint: server.endpoint, bucket, credentials }
     const store = s3(location)
     const follow = async (directory: string) => {
@@ -129,19 +129,15 @@ describe('erasing one customer from a busy log', () => {
     }
 
     let time = Date.now() - 24 * HOUR_MS
-    const service = new Child({ role: 'service', directory: log, s3: location }, ['compaction', 'refresh', 'prune'])
-    const replica = new Child({ role: 'replica', directory: copy, s3: location }, ['replacement'])
+    const service = new Child({ directory: log, s3: location }, ['compaction', 'refresh', 'prune'])
     await service.send({ name: 'sync', time })
-    await replica.send({ name: 'sync', time })
-    const [follower, replicaFollower] = [await follow(log), await follow(copy)]
-    await entriesOf(replicaFollower)
+    const follower = await follow(log)
     const deletion = await service.send({ name: 'delete', time })
     await follower.waitForCommit(deletion)
     const seen = await entriesOf(follower)
     const isErased = ({ key, index }: (typeof seen)[number]) => key === ERASED_KEY && index < deletion
     expect(seen.filter(isErased).length).toBeGreaterThanOrEqual(300)
-    for (const found of [filesWithSecret(log), filesWithSecret(copy), await objectsWithSecret(store)])
-      expect(found.length).toBeGreaterThan(1)
+    for (const found of [filesWithSecret(log), await objectsWithSecret(store)]) expect(found.length).toBeGreaterThan(1)
 
     expect(await service.send({ name: 'compact', time })).toBeGreaterThanOrEqual(deletion)
     expect(filesWithSecret(log)).toEqual([])
@@ -149,20 +145,17 @@ describe('erasing one customer from a busy log', () => {
     const compactedAt = time
     while (time < compactedAt + retention.refreshMs + 1.25 * retention.maxAgeMs + HOUR_MS) {
       time += STEP_MS
-      const acknowledged = await service.send({ name: 'sync', time })
-      expect(await replica.send({ name: 'sync', time })).toBeGreaterThanOrEqual(acknowledged)
+      await service.send({ name: 'sync', time })
       seen.push(...(await entriesOf(follower, seen.at(-1)!.index + 1)))
-      if (time > compactedAt + retention.refreshMs) expect(filesWithSecret(copy)).toEqual([])
     }
     const lastIndex = await service.send({ name: 'stop', time })
-    expect(await replica.send({ name: 'sync', time })).toBe(lastIndex)
-    expect([service.kills, replica.kills]).toEqual([['compaction', 'refresh', 'prune'], ['replacement']])
+    expect(service.kills).toEqual(['compaction', 'refresh', 'prune'])
 
-    for (const reader of [follower, replicaFollower]) await reader.waitForCommit(lastIndex)
+    await follower.waitForCommit(lastIndex)
     seen.push(...(await entriesOf(follower, seen.at(-1)!.index + 1)))
     expect(seen).toHaveLength(lastIndex)
     await restoreWal(store, restored)
-    for (const reader of [follower, replicaFollower, await follow(log), await follow(restored)]) {
+    for (const reader of [follower, await follow(log), await follow(restored)]) {
       expect(await entriesOf(reader)).toEqual(seen.filter(entry => !isErased(entry)))
       expect((await reader.verify()).findings).toEqual([])
     }

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
-import { followWal, text, type Wal } from '../../src/index.js'
+import type { Wal } from '../../src/index.js'
 import type { ShipOptions } from '../../src/ship/index.js'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { DAY_MS, expectSameLog, fill, readAll, shipEach, shippedLog } from './fixture.js'
 import type { MemoryStore } from './memory-store.js'
 
@@ -93,37 +93,19 @@ describe('erased entries', () => {
     await expectSameLog(await fixture.restored(), wal)
   })
 
-  it('leave a replica and its followers after a refresh', async () => {
+  it('leave the directory of a promotion that a refresh overtakes', async () => {
     const { fixture, wal, shipper } = await logWithSecrets(refresh)
-    const replica = await fixture.replicate('/replica')
-    const follower = fixture.track(await followWal('/replica', { fileSystem: fixture.fs, encoding: text() }))
-    expect(await readAll(follower)).toHaveLength(6)
-    await eraseAda(wal)
-    fixture.clock.advance(DAY_MS)
-    await shipper.close()
-    await replica.sync()
-    await follower.catchUp()
-    expect(await directoryHasSecret(fixture.fs, '/replica')).toBe(false)
-    await expectSameLog(follower, wal)
-  })
-
-  it('leave a replica that loses power or is killed at any file operation of a refresh', async () => {
-    const { fixture, wal, shipper } = await logWithSecrets(refresh)
-    const fs = new SimulatedFileSystem()
-    const replica = await fixture.replicate('/replica', fixture.connect(), fs)
-    const images: SimulatedFileSystem[] = []
-    fs.onOperation = () => images.push(fs.crashImage({ seed: images.length }), fs.killImage({ seed: images.length }))
-    await eraseAda(wal)
-    fixture.clock.advance(DAY_MS)
-    await shipper.close()
-    await replica.sync()
-    fs.onOperation = undefined
-    expect(images.length).toBeGreaterThan(50)
-    for (const image of images) {
-      await (await fixture.replicate('/replica', fixture.connect(), image)).close()
-      expect(await directoryHasSecret(image, '/replica')).toBe(false)
-      await expectSameLog(await fixture.open({ directory: '/replica' }, image), wal)
+    const connection = fixture.connect()
+    connection.before = async ({ kind }) => {
+      if (kind !== 'put') return
+      connection.before = undefined
+      await eraseAda(wal)
+      fixture.clock.advance(DAY_MS)
+      await shipper.close()
     }
+    const promoted = await fixture.promoted(connection)
+    expect(await directoryHasSecret(fixture.fs, promoted.directory)).toBe(false)
+    await expectSameLog(promoted, wal)
   })
 
   it.each(['restore', 'promotion'])('that a %s brings back are erased by the next compact()', async kind => {
@@ -131,10 +113,7 @@ describe('erased entries', () => {
     await eraseAda(wal)
     await fill(wal, 1)
     await shipper.flush()
-    const copy =
-      kind === 'restore'
-        ? await fixture.restored()
-        : fixture.track(await (await fixture.replicate()).promote({ encoding: text() }))
+    const copy = await fixture.restored({ promote: kind === 'promotion' })
     expect(await copy.replay({ key: 'ada' }).toArray()).toEqual([])
     expect(await directoryHasSecret(fixture.fs, copy.directory)).toBe(true)
     expect(await copy.compact()).toMatchObject({ erasedEntries: 3 })

@@ -3,7 +3,6 @@ import { describe, expect, it } from 'vitest'
 import { crc32OfAll } from '../../src/codec/bytes/crc32.js'
 import { verifyArchive } from '../../src/ship/index.js'
 import { decodeHeader, ObjectCodec, type ObjectMetadata } from '../../src/ship/object.js'
-import { startReplica } from '../../src/ship/replica.js'
 import { expectSameLog, fill, shippedLog } from './fixture.js'
 
 /** An archive whose newest object can be rewritten with valid checksums. */
@@ -85,7 +84,7 @@ it('refuses unencrypted objects when it is given a key', async () => {
   for (const start of [
     () => fixture.restore({ encryptionKey }),
     () => fixture.restore({ encryptionKey, salvage: true }),
-    () => startReplica(store, '/replica', { encryptionKey, fileSystem: fixture.fs }, fixture.clock),
+    () => fixture.restore({ encryptionKey, promote: true }),
     () => verifyArchive(store, { encryptionKey }),
     () => fixture.ship(wal, { encryption: { keyId: 'a', key: encryptionKey } }),
   ])

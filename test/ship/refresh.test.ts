@@ -1,11 +1,8 @@
 import { mkdirSync, readdirSync, renameSync, rmdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import { copyFilter } from '../../src/admin/copy-filter.js'
-import { backupWal } from '../../src/admin/index.js'
-import { internalsOf } from '../../src/core/internals.js'
 import { writeFully } from '../../src/file-system/transfer.js'
-import { followWal, health, text } from '../../src/index.js'
+import { health } from '../../src/index.js'
 import {
   type ArchiveRetention,
   directoryStore,
@@ -14,7 +11,6 @@ import {
   shipWal,
   verifyArchive,
 } from '../../src/ship/index.js'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { IS_WINDOWS } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { ArchiveFixture, DAY_MS, expectSameLog, fill, readAll, shipEach, shippedLog } from './fixture.js'
@@ -199,102 +195,6 @@ describe('retention.refreshMs', () => {
     store.after = ({ kind }) => kind === 'put' && copy.firstIndex === 1 && copy.truncateBefore(5)
     await successor.close()
     expect(await readAll(await fixture.restored({ index: 4 }))).toEqual(entries)
-  })
-
-  it('makes a replica download each sealed segment once more, but not again after a restart', async () => {
-    const { fixture, wal, shipper } = await fourSegments()
-    const fs = new SimulatedFileSystem()
-    const replica = await fixture.replicate('/replica', fixture.connect(), fs)
-    let renames = 0
-    fs.onOperation = ({ kind }) => void (kind === 'rename' && renames++)
-    fixture.clock.advance(DAY_MS)
-    await shipper.close()
-    await replica.sync()
-    expect(renames).toBe(3)
-    await replica.close()
-    await (await fixture.replicate('/replica', fixture.connect(), fs)).close()
-    // The end of the active segment is not known to be durable.
-    expect(renames).toBe(4)
-    await expectSameLog(await fixture.open({ directory: '/replica' }, fs), wal)
-  })
-
-  it.each([
-    ['a refresh', 0],
-    ['a refresh and the deletion of most segments', 6],
-    ['the deletion of every segment', 9],
-  ])('lets a replica that missed %s catch up with one spare segment, also after a crash', async (_, replaced) => {
-    const { fixture, wal, shipper } = await shippedLog({}, options)
-    const grow = async (segments: number) => {
-      for (let i = 0; i < segments; i++) await wal.rotate().then(() => fill(wal, 1, 40_000))
-    }
-    await grow(8)
-    await shipper.flush()
-    const fs = new SimulatedFileSystem()
-    await (await fixture.replicate('/replica', fixture.connect(), fs)).close()
-    fs.capacityBytes = fs.usedBytes + 1.5 * wal.segments().at(-1)!.bytes
-    await grow(replaced)
-    if (replaced > 0) await wal.truncateBefore(replaced + 1)
-    fixture.clock.advance(DAY_MS)
-    await shipper.close()
-    const images: SimulatedFileSystem[] = []
-    fs.onOperation = ({ kind }) => {
-      if (kind === 'rename' || kind === 'unlink') images.push(fs.crashImage({ seed: images.length }))
-    }
-    await (await fixture.replicate('/replica', fixture.connect(), fs)).close()
-    fs.onOperation = undefined
-    for (const image of [fs, ...images]) {
-      await (await fixture.replicate('/replica', fixture.connect(), image)).close()
-      await expectSameLog(await fixture.open({ directory: '/replica', reserveBytes: 0 }, image), wal)
-    }
-  })
-
-  /** A replica that has missed a deletion, and the refresh that erases the deleted entries from two older segments. */
-  async function replicaBeforeErasure() {
-    const { fixture, wal, shipper } = await shippedLog({}, options)
-    for (let i = 0; i < 4; i++) {
-      await wal.append('x'.repeat(40_000), { key: i < 2 ? 'other' : 'deleted' })
-      await wal.rotate()
-    }
-    await fill(wal, 1)
-    await shipper.flush()
-    const fs = new SimulatedFileSystem()
-    const replica = await fixture.replicate('/replica', fixture.connect(), fs)
-    await replica.close()
-    const deletion = await wal.deleteKey('deleted', '')
-    await shipper.flush()
-    await wal.compact()
-    fixture.clock.advance(DAY_MS)
-    await shipper.close()
-    const update = async () => (await fixture.replicate('/replica', fixture.connect(), fs)).close()
-    return { fixture, fs, deletion, update }
-  }
-
-  it('gives a replica a deletion before its stubs, wherever the update is interrupted', async () => {
-    const { fixture, fs, deletion, update } = await replicaBeforeErasure()
-    const images: SimulatedFileSystem[] = []
-    fs.onOperation = ({ kind }) => void (kind === 'rename' && images.push(fs.crashImage({ seed: images.length })))
-    await update()
-    let erased = 0
-    for (const fileSystem of images) {
-      await backupWal('/replica', '/backup', { fileSystem })
-      const copy = await fixture.open({ directory: '/backup' }, fileSystem)
-      if ((await copy.get(3).catch(error => error.code)) !== 'WAL_ERASED') continue
-      erased++
-      expect(copy.lastIndex).toBe(deletion)
-    }
-    expect(erased).toBeGreaterThan(0)
-  })
-
-  it('fails a copy of a replica that receives stubs in the meantime', async () => {
-    const { fs, update } = await replicaBeforeErasure()
-    const follower = await followWal('/replica', { fileSystem: fs, encoding: text() })
-    onTestFinished(() => follower.close())
-    const { log } = internalsOf(follower)!
-    const filter = await copyFilter(log, log.lastIndex, async () => [])
-    await update()
-    await log.follower!.refresh()
-    const stubs = await log.cursor({ from: 3, to: 3, live: false, withErased: true }).next()
-    await expect(filter(stubs!)).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
   })
 })
 

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { type Progress, text } from '../../src/index.js'
+import type { Progress } from '../../src/index.js'
 import { objectName } from '../../src/ship/archive.js'
 import { pruneArchive, restoreWal, verifyArchive } from '../../src/ship/index.js'
 import { ArchiveFixture, DAY_MS, everyChange, expectSameLog, fill, readAll, shipEach, shippedLog } from './fixture.js'
@@ -27,7 +27,7 @@ describe('restoreWal', () => {
   })
 
   it.each(['binary', 'ndjson'] as const)(
-    'preserves entry ids, key versions and producers, as does a replica (%s)',
+    'preserves entry ids, key versions and producers, as does a promotion (%s)',
     async format => {
       const fixture = new ArchiveFixture()
       const first = await fixture.open({ format })
@@ -38,7 +38,6 @@ describe('restoreWal', () => {
       await first.close()
       const wal = await fixture.open({ directory: first.directory })
       const shipper = await fixture.ship(wal)
-      const replica = await fixture.replicate()
       await wal.append('c', { key: 'k', producer: { id: 'live', sequence: 3 } })
       const at = await fixture.timestamp()
       await wal.append('d', { key: 'k', producer: { id: 'live', sequence: 4 } })
@@ -48,7 +47,7 @@ describe('restoreWal', () => {
         [await fixture.restored(), 4],
         [await fixture.restored({ at }), 3],
         [await fixture.restored({ index: 3 }), 3],
-        [fixture.track(await replica.promote({ encoding: text() })), 4],
+        [await fixture.promoted(), 4],
       ] as const) {
         expect([await copy.lastSequence('trimmed'), await copy.lastSequence('live')]).toEqual([7n, BigInt(lastIndex)])
         await copy.append('next', { key: 'k', expectedVersion: lastIndex })

@@ -1,6 +1,5 @@
 import { once } from 'node:events'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
-import { text } from '../../src/index.js'
 import { pruneArchive, type S3Options, s3, shipWal, verifyArchive } from '../../src/ship/index.js'
 import { type Fault, FaultProxy } from './fault-proxy.js'
 import { ArchiveFixture, expectSameLog, fill, shipEach } from './fixture.js'
@@ -18,15 +17,14 @@ describe.each(['versitygw', 'minio'] as const)('an archive on %s', { timeout: 12
     return { fixture, wal, store, shipper: fixture.track(await shipWal(wal, store)) }
   }
 
-  it('ships, compacts, replicates, fails over and prunes', async () => {
+  it('ships, compacts, restores, fails over and prunes', async () => {
     const { fixture, wal, store, shipper } = await setUp({ prefix: 'a+b/ä (1)' })
     await shipEach(wal, shipper, 34)
-    const replica = await fixture.replicate('/replica', store)
     await wal.rotate()
     await fill(wal, 3, 1_000_000)
     await shipper.flush()
     await expectSameLog(await fixture.restored({}, store), wal)
-    const promoted = fixture.track(await replica.promote({ encoding: text() }))
+    const promoted = await fixture.promoted(store)
     await promoted.truncateBefore(36)
     await (await shipWal(promoted, store)).close()
     expect((await pruneArchive(store, { maxAgeMs: 1 })).objects).toBeGreaterThan(0)

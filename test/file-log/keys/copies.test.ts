@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { backupWal, copyWal, repairWal, trimWal, verifyWal } from '../../../src/admin/index.js'
-import { followWal, text, type Wal } from '../../../src/index.js'
+import type { Wal } from '../../../src/index.js'
 import { walError } from '../../helpers/waiting.js'
 import { ArchiveFixture, shippedLog } from '../../ship/fixture.js'
 import { expectIndexMatchesScan, FORMATS, sequences, writeHistory } from './fixture.js'
@@ -77,19 +77,16 @@ describe.each(FORMATS)('key versions and producers (%s)', format => {
     for (const index of [6, 8, 12]) await expectContinues(await fixture.restored({ index }), index)
   })
 
-  it('reach a replica, including a deleteProducer() with no later entry', async () => {
-    const { fixture, fs, wal } = await setUp()
+  it('reach the archive, including a deleteProducer() with no later entry', async () => {
+    const { fixture, wal } = await setUp()
     const shipper = await fixture.ship(wal)
     await shipper.flush()
-    const replica = await fixture.replicate()
-    const options = { fileSystem: fs, encoding: text(), pollIntervalMs: 2 }
-    const follower = fixture.track(await followWal(replica.directory, options))
-    expect(await sequences(follower)).toEqual(FINAL)
+    expect(await sequences(await fixture.restored())).toEqual(FINAL)
     await wal.deleteProducer('idle')
     await shipper.flush()
-    await replica.sync()
-    await expect.poll(() => sequences(follower), { timeout: 20_000 }).toEqual({ busy: 12 })
-    await expectIndexMatchesScan(follower)
+    const restored = await fixture.restored()
+    expect(await sequences(restored)).toEqual({ busy: 12 })
+    await expectIndexMatchesScan(restored)
   })
 
   it('survive trimWal(), which also deletes the key tables', async () => {

@@ -115,8 +115,6 @@ describe.each(FORMATS)('producer records (%s)', format => {
     await copyWal(wal, copy)
     await wal.backup('/online')
     await backupWal(wal.directory, '/offline', { fileSystem: fs })
-    const replica = await fixture.replicate()
-    await replica.close()
     const logs = [copy, await fixture.restored()]
     await wal.append('later')
     await shipper.flush()
@@ -124,8 +122,7 @@ describe.each(FORMATS)('producer records (%s)', format => {
     await wal.truncateAfter(count)
     await wal.close()
     const { output } = await repairWal(wal.directory, { strategy: 'salvage', dryRun: false, fileSystem: fs })
-    for (const directory of ['/online', '/offline', replica.directory, output])
-      logs.push(await fixture.open({ directory }))
+    for (const directory of ['/online', '/offline', output]) logs.push(await fixture.open({ directory }))
     for (const log of logs) {
       expect(await sequences(log)).toEqual({ p: 7 })
       await walError(log.append('x', { producer: { id: 'p', sequence: 7 } }), 'WAL_MISMATCH')

@@ -73,10 +73,10 @@ export const SHIP: readonly Mutant[] = [
   },
   {
     name: 'archive: a promotion does not catch up after its claim',
-    file: 'src/ship/replica.ts',
-    from: 'reports nothing more as shipped.\n      await this.#update()',
-    to: 'reports nothing more as shipped.',
-    suites: ['test/ship/replica.test.ts'],
+    file: 'src/ship/restore.ts',
+    from: 'if (request.promote) await fenceOwner(archive, downloader, request, copyId)\n    const { plan, at, consumers, lost } = await download(archive, downloader, request)',
+    to: 'const { plan, at, consumers, lost } = await download(archive, downloader, request)\n    if (request.promote) await fenceOwner(archive, downloader, request, copyId)',
+    suites: ['test/ship/promotion.test.ts'],
   },
   {
     name: 'archive: a new owner reuses extents that a prune may delete',

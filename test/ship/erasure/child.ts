@@ -1,15 +1,13 @@
-// The service or the replica of erasure.integration.test.ts. Both run on the test's clock, with real timers.
+// The service of erasure.integration.test.ts. It runs on the test's clock, with real timers.
 import { setTimeout } from 'node:timers/promises'
-import { nodeFileSystem } from '../../../src/file-system/node.js'
 import { openWal, text } from '../../../src/index.js'
 import { type ArchiveStore, s3 } from '../../../src/ship/index.js'
 import { decodeHeader, ObjectCodec } from '../../../src/ship/object.js'
-import { startReplica } from '../../../src/ship/replica.js'
 import { startShipper } from '../../../src/ship/shipper.js'
 import { systemClock } from '../../../src/util/clock.js'
 import { type Command, ERASED_KEY, retention, SECRET, type Setup } from './protocol.js'
 
-type Handlers = Partial<Record<Command['name'], () => Promise<number>>>
+type Handlers = Record<Command['name'], () => Promise<number>>
 
 const setup = JSON.parse(process.argv[2]!) as Setup
 const bucket = s3(setup.s3)
@@ -94,22 +92,10 @@ async function startService(): Promise<Handlers> {
   }
 }
 
-async function startFollowing(): Promise<Handlers> {
-  const fileSystem = {
-    ...nodeFileSystem,
-    async rename(from: string, to: string) {
-      await nodeFileSystem.rename(from, to)
-      if (to.endsWith('-0000000000000001.wal')) reach('replacement')
-    },
-  }
-  const replica = await startReplica(bucket, setup.directory, { fileSystem, pollIntervalMs: 200 }, clock)
-  return { sync: () => replica.sync().then(() => replica.lastIndex) }
-}
-
-const started = setup.role === 'service' ? startService() : startFollowing()
+const started = startService()
 process.on('disconnect', () => process.exit())
 process.on('message', async (command: Command) => {
   const handlers = await started
   time = command.time
-  process.send!(await handlers[command.name]!())
+  process.send!(await handlers[command.name]())
 })

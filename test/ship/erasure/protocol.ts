@@ -6,16 +6,15 @@ export const SECRET = 'ada@example.org'
 
 /** The argument of a child process, as JSON. */
 export interface Setup {
-  role: 'service' | 'replica'
   directory: string
   s3: { endpoint: string; bucket: string; credentials: { accessKeyId: string; secretAccessKey: string } }
   /** The test clock. */
   time: number
   /** The process sends itself SIGKILL at this point. */
-  killAt?: 'compaction' | 'refresh' | 'prune' | 'replacement' | undefined
+  killAt?: 'compaction' | 'refresh' | 'prune' | undefined
 }
 
-/** The service answers with a log index, and the replica with its last index. */
+/** The service answers with a log index. */
 export interface Command {
   name: 'sync' | 'delete' | 'compact' | 'stop'
   time: number
