@@ -15,6 +15,7 @@ const needServer = [
   '11-kafka-ingestion.ts',
   '13-mqtt-outbox.ts',
   '15-service-on-three-hosts.ts',
+  '17-stream-processing.ts',
 ]
 
 let compiled: string
@@ -50,4 +51,11 @@ it.each([
 ])('prints the tested %s unchanged in %s', (file, page) => {
   const example = readFileSync(fromRoot('examples', file), 'utf8')
   expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))
+})
+
+it('prints the tested flight-pipelines.ts unchanged in stream-processing.md', () => {
+  const example = readFileSync(fromRoot('examples/flight-pipelines.ts'), 'utf8')
+  const guide = readFileSync(fromRoot('docs/guides/stream-processing.md'), 'utf8')
+  const blocks = Array.from(guide.matchAll(/```ts[^\n]*\n(.*?)```/gs), ([, code]) => code!)
+  expect(blocks.filter(code => !code.includes('openWal(')).join('\n')).toBe(example.slice(example.indexOf('import ')))
 })

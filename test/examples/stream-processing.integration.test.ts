@@ -1,0 +1,108 @@
+// Runs the pipelines of docs/guides/stream-processing.md through kills and shutdowns.
+import { fork } from 'node:child_process'
+import { once } from 'node:events'
+import { join } from 'node:path'
+import { beforeAll, expect, it, onTestFinished } from 'vitest'
+import { delayPerHundred, type Flight, type Total, type Weather } from '../../examples/flight-pipelines.js'
+import { followWal, json, openWal } from 'walrus-wal'
+import { tempDirectory } from '../helpers/temp-directory.js'
+import { IS_SOAK } from '../helpers/tier.js'
+import { turns } from '../helpers/waiting.js'
+import { compileExamples } from './compile.js'
+
+const STOPS = IS_SOAK ? 60 : 6
+const OUTPUTS = ['hundreds', 'totals', 'airports', 'days', 'joined']
+const [HOUR, DAY] = [3_600_000, 86_400_000]
+
+let program: string
+beforeAll(async () => {
+  program = join(await compileExamples('stream-processing'), '17-stream-processing.js')
+})
+
+/** Runs the example to its end, or sends it `signal` once `after` flights are stored. */
+async function run(directory: string, stop?: { signal: 'SIGKILL' | 'SIGTERM'; after: number }): Promise<void> {
+  const child = fork(program, [directory], { stdio: ['ignore', 'ignore', 'inherit', 'ipc'] })
+  onTestFinished(() => void child.kill('SIGKILL'))
+  child.on('message', (stored: number) => stop && stored >= stop.after && !child.killed && child.kill(stop.signal))
+  const [code, signal] = await once(child, 'exit')
+  expect(code ?? signal).toBe(stop?.signal === 'SIGKILL' ? 'SIGKILL' : 0)
+}
+
+const open = <T>(directory: string, name: string) => openWal(join(directory, name), { encoding: json<T>() })
+
+async function read<T = Record<string, number>>(directory: string, name: string) {
+  await using wal = await open<T>(directory, name)
+  return (await wal.replay().toArray()).map(({ key, version, data }) => ({ key, version, data }))
+}
+
+/** Deletes the flights that no pipeline needs, so that a start which reads them again fails. */
+async function trimFlights(directory: string): Promise<number> {
+  const positions = []
+  for (const name of OUTPUTS) {
+    // A follower leaves the recovery to the example.
+    await using out = await followWal(join(directory, name), { encoding: json<{ index: number; from?: number }>() })
+    const [last] = await out.replay({ reverse: true, limit: 1 }).toArray()
+    positions.push(last === undefined ? 1 : (last.data.from ?? last.data.index + 1))
+  }
+  await using flights = await open(directory, 'flights')
+  await flights.truncateBefore(Math.min(...positions))
+  return flights.firstIndex
+}
+
+/** Computes the results from the inputs, without RxJS. */
+function model(flights: Flight[], weather: Weather[]) {
+  const sums = new Map<unknown, number>()
+  const add = (key: unknown, delay: number) => sums.set(key, (sums.get(key) ?? 0) + delay).get(key)!
+  const total = (some: Flight[]) => some.reduce((sum, { delay }) => sum + delay, 0)
+  const dayOf = ({ scheduled }: Flight) => Math.floor(scheduled / DAY)
+
+  let newest = 0
+  const isClosed = (day: number) => (day + 1) * DAY + 2 * HOUR <= newest
+  const inTime = flights.filter(flight => {
+    newest = Math.max(newest, flight.scheduled)
+    return !isClosed(dayOf(flight))
+  })
+  expect(inTime.length).toBeLessThan(flights.length)
+  const closedDays = [...new Set(inTime.map(dayOf))].filter(isClosed)
+  return {
+    hundreds: Array.from({ length: flights.length / 100 }, (_, n) => total(flights.slice(n * 100, n * 100 + 100))),
+    totals: flights.map(({ delay }) => add(undefined, delay)),
+    airports: flights.map(({ origin, delay }) => add(origin, delay)),
+    days: closedDays.map(day => total(inTime.filter(flight => dayOf(flight) === day))),
+    joined: flights.map(({ departed }) => weather[Math.max(0, weather.findIndex(({ time }) => time > departed) - 1)]!.celsius),
+  }
+}
+
+it('stores the right results, and the same ones through kills and shutdowns', async () => {
+  const [whole, stopped] = [tempDirectory(), tempDirectory()]
+  await run(whole)
+  const inputOf = async <T>(name: string) => (await read<T>(whole, name)).map(({ data }) => data)
+  const expected = model(await inputOf<Flight>('flights'), await inputOf<Weather>('weather'))
+
+  let firstIndex = 0
+  for (let n = 1; n <= STOPS; n++) {
+    await run(stopped, { signal: n % 3 === 0 ? 'SIGTERM' : 'SIGKILL', after: (n / STOPS) * 14_000 })
+    firstIndex = await trimFlights(stopped)
+  }
+  expect(firstIndex).toBeGreaterThan(1)
+  await run(stopped)
+
+  for (const [name, values] of Object.entries(expected)) {
+    const results = await read(whole, name)
+    expect(results.map(({ data }) => data['delay'] ?? data['celsius']), name).toEqual(values)
+    expect(await read(stopped, name), name).toEqual(results)
+  }
+})
+
+it('stores no partial window if the input closes first', async () => {
+  const directory = tempDirectory()
+  const flights = await open<Flight>(directory, 'flights')
+  await using out = await open<Total>(directory, 'out')
+  await flights.appendBatch(Array(150).fill({ delay: 1 }))
+  const running = delayPerHundred(flights, out).subscribe()
+  await out.waitForCommit(1)
+  await flights.close()
+  await turns()
+  running.unsubscribe()
+  expect(out.lastIndex).toBe(1)
+})
