@@ -1,4 +1,4 @@
-// Runs the inbox recipe with the loops of docs/reference/sources.md, against real brokers.
+// Runs the inbox recipe with the loops that feed it, against real brokers.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -20,12 +20,6 @@ const KILLS = 6
 const PER_ROUND = 150
 const WAIT = { timeout: 100_000 }
 
-/** The first code block below a heading, without its usage part and its declarations. */
-function codeOf(path: string, heading: string): string {
-  const section = readFileSync(fromRoot(path), 'utf8').split(`# ${heading}\n`)[1]!
-  return /```ts.*?\n(.*?)(```|\/\/ Usage)/s.exec(section)![1]!.replace(/^declare .*$/gm, '')
-}
-
 /** Kills the process at the 70th message, either before it is appended or between its commit and its acknowledgement. */
 const killSwitch = `
   const fault = process.argv[2]
@@ -40,12 +34,14 @@ const killSwitch = `
   }
 `
 
-function createBridge(heading: string, driver: string) {
+function createBridge(file: string, driver: string) {
   // Inside the repository, so that the imports resolve.
   mkdirSync(fromRoot('build'), { recursive: true })
   const cwd = mkdtempSync(fromRoot('build/inbox-'))
   onTestFinished(() => rmSync(cwd, { recursive: true }))
-  const loop = codeOf('docs/reference/sources.md', heading).replace(/^import type \{ Redis/m, 'import { Redis')
+  const loop = readFileSync(fromRoot('examples/recipes', file), 'utf8')
+    .replace(/^declare .*$/gm, '')
+    .replace(/^import type \{ Redis/m, 'import { Redis')
   const source = recipeCode('inbox') + loop + killSwitch + driver
   writeFileSync(join(cwd, 'bridge.mjs'), transformSync('bridge.ts', source).code)
   return {
@@ -98,7 +94,7 @@ async function setUpRedis() {
     return field('pending') === 0 && field('last-delivered-id') === newestId
   }
   const send = (numbers: number[]) => Promise.all(numbers.map(n => redis.xadd('payments', '*', 'n', n)))
-  return { redis, send, isDone, bridge: createBridge('Redis consumer group', driver) }
+  return { redis, send, isDone, bridge: createBridge('inbox-from-redis.ts', driver) }
 }
 
 beforeAll(assertBuildIsFresh)
@@ -139,7 +135,7 @@ it('stores each message of a JetStream durable consumer once across kills and a 
     return num_pending + num_ack_pending === 0
   }
   const bridge = createBridge(
-    'JetStream durable consumer',
+    'inbox-from-jetstream.ts',
     `import { jetstream } from '@nats-io/jetstream'
     import { connect } from '@nats-io/transport-node'
     await consume(await jetstream(await connect({ servers: '127.0.0.1:${server.port}' })).consumers.get('PAYMENTS', 'inbox'))`,

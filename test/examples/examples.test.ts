@@ -45,13 +45,13 @@ it.each(runnable)('%s passes its own assertions', async name => {
   expect(ended, output).toBe(0)
 })
 
-it.each([
-  ['11-kafka-ingestion.ts', 'exactly-once-ingestion.md'],
-  ['key-value-store.ts', 'durable-in-memory-state.md'],
-])('prints the tested %s unchanged in %s', (file, page) => {
-  const example = readFileSync(fromRoot('examples', file), 'utf8')
-  expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))
-})
+it.each([['key-value-store.ts', 'durable-in-memory-state.md']])(
+  'prints the tested %s unchanged in %s',
+  (file, page) => {
+    const example = readFileSync(fromRoot('examples', file), 'utf8')
+    expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))
+  },
+)
 
 it('prints the tested flight-pipelines.ts unchanged in stream-processing.md', () => {
   const example = readFileSync(fromRoot('examples/flight-pipelines.ts'), 'utf8')

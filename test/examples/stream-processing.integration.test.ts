@@ -1,10 +1,11 @@
 // Runs the pipelines of docs/guides/stream-processing.md through kills and shutdowns.
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
-import { delayPerHundred, type Flight, type Total, type Weather } from '../../examples/flight-pipelines.js'
 import { followWal, json, openWal } from 'walrus-wal'
+import { delayPerHundred, type Flight, type Total, type Weather } from '../../examples/flight-pipelines.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { turns } from '../helpers/waiting.js'
@@ -18,6 +19,12 @@ let program: string
 beforeAll(async () => {
   program = join(await compileExamples('stream-processing'), '17-stream-processing.js')
 })
+
+function newDirectory(): string {
+  const directory = tempDirectory('pipelines')
+  onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
+  return directory
+}
 
 /** Runs the example to its end, or sends it `signal` once `after` flights are stored. */
 async function run(directory: string, stop?: { signal: 'SIGKILL' | 'SIGTERM'; after: number }): Promise<void> {
@@ -69,12 +76,14 @@ function model(flights: Flight[], weather: Weather[]) {
     totals: flights.map(({ delay }) => add(undefined, delay)),
     airports: flights.map(({ origin, delay }) => add(origin, delay)),
     days: closedDays.map(day => total(inTime.filter(flight => dayOf(flight) === day))),
-    joined: flights.map(({ departed }) => weather[Math.max(0, weather.findIndex(({ time }) => time > departed) - 1)]!.celsius),
+    joined: flights.map(
+      ({ departed }) => weather[Math.max(0, weather.findIndex(({ time }) => time > departed) - 1)]!.celsius,
+    ),
   }
 }
 
 it('stores the right results, and the same ones through kills and shutdowns', async () => {
-  const [whole, stopped] = [tempDirectory(), tempDirectory()]
+  const [whole, stopped] = [newDirectory(), newDirectory()]
   await run(whole)
   const inputOf = async <T>(name: string) => (await read<T>(whole, name)).map(({ data }) => data)
   const expected = model(await inputOf<Flight>('flights'), await inputOf<Weather>('weather'))
@@ -89,13 +98,16 @@ it('stores the right results, and the same ones through kills and shutdowns', as
 
   for (const [name, values] of Object.entries(expected)) {
     const results = await read(whole, name)
-    expect(results.map(({ data }) => data['delay'] ?? data['celsius']), name).toEqual(values)
+    expect(
+      results.map(({ data }) => data['delay'] ?? data['celsius']),
+      name,
+    ).toEqual(values)
     expect(await read(stopped, name), name).toEqual(results)
   }
 })
 
 it('stores no partial window if the input closes first', async () => {
-  const directory = tempDirectory()
+  const directory = newDirectory()
   const flights = await open<Flight>(directory, 'flights')
   await using out = await open<Total>(directory, 'out')
   await flights.appendBatch(Array(150).fill({ delay: 1 }))
