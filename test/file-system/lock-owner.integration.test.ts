@@ -19,7 +19,7 @@ afterEach(() => rmSync(directory, { recursive: true }))
 describe('running out of descriptors while locking', () => {
   beforeAll(assertBuildIsFresh)
 
-  it('reports EMFILE instead of a broken flock command', () => {
+  it('reports EMFILE instead of a broken flock command, and loads koffi for the next attempt', () => {
     const library = new URL('../../dist/index.js', import.meta.url).href
     const program = `
       const { closeSync, openSync } = await import('node:fs')
@@ -30,7 +30,9 @@ describe('running out of descriptors while locking', () => {
       await openWal(${JSON.stringify(join(directory, 'log'))}).catch(error => {
         for (const fd of open) closeSync(fd)
         console.log(error.code, error.cause?.code, error.message)
-      })`
+      })
+      process.env.PATH = '/nonexistent'
+      await (await openWal(${JSON.stringify(join(directory, 'log'))})).close()`
     const command = ['--nofile=64', process.execPath, '--input-type=module', '-e', program]
     const stdout = execFileSync('prlimit', command, { encoding: 'utf8' })
     expect(stdout).toMatch(/^WAL_IO EMFILE .*ulimit -n/)
