@@ -14,8 +14,10 @@ export interface DiskFullStallConfig {
 }
 
 const MIN_RETRY_DELAY_MS = 1000
-const MAX_RETRY_DELAY_MS = 60_000
-const ATTEMPTS_PER_WARNING = 5
+const MAX_RETRY_DELAY_MS = 5000
+/** A short pause is ordinary backpressure. One that lasts this long needs the attention of an operator. */
+const FIRST_ERROR_MS = 30_000
+const ERROR_INTERVAL_MS = 300_000
 
 /** Pauses the write queue when storage is full. Retries with backoff and emits 'pause' for each failed attempt. */
 export class DiskFullStall {
@@ -24,6 +26,8 @@ export class DiskFullStall {
   /** The retry in progress, shared by concurrent resume() calls. */
   #retry: Deferred<void> | undefined
   #attempt = 0
+  /** The monotonic time from which a failed retry is logged. */
+  #nextErrorAt = 0
   #cancelTimer: (() => void) | undefined
   #autoRetry = true
 
@@ -41,14 +45,16 @@ export class DiskFullStall {
   }
 
   pause(error: WalError): void {
-    const { name: directory, publisher, logger } = this.#config
+    const { name: directory, publisher, logger, clock } = this.#config
     const attempt = this.error === undefined ? 0 : ++this.#attempt
     this.error = error
     publisher.publishEvent('pause', { error, attempt })
     const fields = { directory, error, attempt, ...(error.heldBy && { heldBy: error.heldBy }) }
-    // A short pause is ordinary backpressure. A pause that lasts needs the attention of an operator.
-    const level = attempt === 0 ? 'warn' : 'error'
-    if (attempt % ATTEMPTS_PER_WARNING === 0) logger[level](fields, 'no space left, writes paused')
+    const now = clock.monotonic()
+    if (attempt === 0 || now >= this.#nextErrorAt) {
+      logger[attempt === 0 ? 'warn' : 'error'](fields, 'no space left, writes paused')
+      this.#nextErrorAt = now + (attempt === 0 ? FIRST_ERROR_MS : ERROR_INTERVAL_MS)
+    }
     this.#finishRetry(error)
     this.#scheduleRetry()
   }

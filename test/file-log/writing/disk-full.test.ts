@@ -249,24 +249,24 @@ describe('resume()', () => {
 })
 
 describe('a paused log', () => {
-  it('retries with exponential backoff and logs every fifth failure', async () => {
+  it('retries at least every 5 s, and logs an error after 30 s and then every five minutes', async () => {
     const logged: string[] = []
     const quiet = () => undefined
     const record = (level: string) => (about: object) => 'attempt' in about && logged.push(`${level} ${about.attempt}`)
     const logger = { debug: quiet, info: quiet, warn: record('warn'), error: record('error') }
     const { clock, disk, wal, pending } = await paused({ logger })
     const waits: number[] = []
-    for (let attempt = 1; attempt <= 20; attempt++) {
+    for (let attempt = 1; attempt <= 70; attempt++) {
       const wait = Math.max(...clock.delays())
       waits.push(wait)
       const rejected = new Promise<number>(resolve => wal.once('pause', event => resolve(event.attempt)))
       clock.advance(wait)
       expect(await rejected).toBe(attempt)
     }
-    expect(waits.slice(0, 8)).toEqual([1000, 2000, 4000, 8000, 16_000, 32_000, 60_000, 60_000])
-    expect(logged).toEqual(['warn 0', 'error 5', 'error 10', 'error 15', 'error 20'])
+    expect(waits.slice(0, 5)).toEqual([1000, 2000, 4000, 5000, 5000])
+    expect(logged).toEqual(['warn 0', 'error 8', 'error 68'])
     disk.set('ok')
-    clock.advance(60_000)
+    clock.advance(5000)
     expect(await pending).toBe(2)
     expect(wal.status).toBe('open')
     await wal.close()
