@@ -280,6 +280,20 @@ describe('an uncompressed log above retention.maxBytes that is opened with compr
     expect([wal.firstIndex, wal.lastIndex]).toEqual([1, 5200])
   })
 
+  it("drops a segment that cannot be read for compression, with 'drop-oldest'", async () => {
+    const { fs, path } = await uncompressed(1)
+    const isBad = ({ kind, path: read, position = 0, length = 0 }: SimulatedOperation) =>
+      kind === 'read' && read === path && position < 500_000 && position + length > 499_000
+    fs.failNth(1, { sticky: true, filter: isBad })
+    const { wal, clock, warnings } = await setUp({ compression: 'gzip', retention: buffer }, fs)
+    const appended = wal.append('late')
+    await until(() => {
+      clock.advance(100)
+      return wal.firstIndex > 1
+    })
+    expect([await appended, warnings().length >= 3]).toEqual([5001, true])
+  })
+
   it('pauses instead of deleting while compression keeps failing', async () => {
     const { fs } = await uncompressed(5)
     fs.failNth(1, {
@@ -287,7 +301,8 @@ describe('an uncompressed log above retention.maxBytes that is opened with compr
       sticky: true,
       filter: ({ kind, path }) => kind === 'create' && path === TEMPORARY,
     })
-    const { wal, clock, warnings } = await setUp({ compression: 'gzip', retention: buffer }, fs)
+    const retention = { ...buffer, whenFull: 'pause' } as const
+    const { wal, clock, warnings } = await setUp({ compression: 'gzip', retention }, fs)
     const appended = wal.append('late')
     await until(() => warnings().length > 0)
     const advanceUntil = (status: string) =>
@@ -296,7 +311,9 @@ describe('an uncompressed log above retention.maxBytes that is opened with compr
         return wal.status === status
       })
     await advanceUntil('paused')
-    await expect(wal.append('later')).rejects.toMatchObject({ heldBy: ['unfinished compression'] })
+    await expect(wal.append('later')).rejects.toMatchObject({
+      heldBy: expect.arrayContaining(['unfinished compression']),
+    })
     fs.clearFaults()
     await advanceUntil('open')
     expect([await appended, wal.firstIndex]).toEqual([5001, 1])
