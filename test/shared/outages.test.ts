@@ -46,7 +46,7 @@ describe.runIf(CAN_SHARE).each(ROLES)('%s', role => {
 
   /** Returns a paused log, and a function that frees space until the test ends. */
   async function openFull(what: 'disk' | 'log') {
-    const retention = { maxBytes: 128 << 10, holdForConsumers: ['sink'] }
+    const retention = { maxBytes: 256 << 10, holdForConsumers: ['sink'] }
     const log = await open(what === 'log' ? { segmentMaxBytes: 16 << 10, retention } : {})
     const { wal, owned, setDisk } = log
     if (what === 'disk') {
