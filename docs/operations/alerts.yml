@@ -26,14 +26,6 @@ groups:
         annotations:
           summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} has stopped'
           runbook: 'docs/operations/runbook.md#a-consumer-has-stopped'
-      - alert: WalrusConsumerRetrying
-        expr: 'walrus_consumer_state{state="retrying"} == 1 unless ignoring (state) walrus_consumer_throttled == 1'
-        for: 15m
-        labels:
-          severity: ticket
-        annotations:
-          summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} keeps retrying'
-          runbook: 'docs/operations/runbook.md#a-consumer-has-stopped'
       - alert: WalrusKeysRetrying
         expr: 'walrus_consumer_retrying_keys > 0'
         for: 30m
@@ -48,7 +40,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} is making no progress'
+          summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} gets no call through'
           runbook: 'docs/operations/runbook.md#a-consumer-has-stopped'
       - alert: WalrusConsumerLagGrows
         expr: 'deriv(walrus_consumer_lag_entries[15m]) > 0 and walrus_consumer_lag_entries > 10000'

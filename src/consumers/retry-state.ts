@@ -1,10 +1,7 @@
 import type { RetryingKey } from '../core/types.js'
 
-/**
- * Why entries are retried: the call failed, the sink asked for a pause (`{ retryAfterMs }`), or the consumer is
- * `'blocked'` from giving them up, by `maxRejectionsInRow` or a full dead-letter log.
- */
-export type RetryReason = 'failed' | 'throttled' | 'blocked'
+/** What is retried, where that matters: a `'chunk'` may be too large, and a `'pause'` is one that the sink has asked for. */
+export type RetryReason = 'chunk' | 'pause'
 
 /**
  * The failures of one key, or of a run without `concurrency`. They outlast the entries that failed: during a long
@@ -30,6 +27,6 @@ export class RetryState {
   reset(): void {
     this.failures = 0
     this.report = undefined
-    if (this.reason !== 'throttled') this.notBefore = -Infinity
+    if (this.reason !== 'pause') this.notBefore = -Infinity
   }
 }

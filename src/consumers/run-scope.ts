@@ -1,10 +1,15 @@
 import type { Entry, RunOptions } from '../core/types.js'
-import type { RetryScope } from './attempts.js'
+import type { ErrorPolicy } from './error-policy.js'
 import type { HandlerCaller } from './handler-caller.js'
 import type { ConsumerReader } from './reader.js'
+import type { RunControl } from './run-control.js'
+import type { ConsumerState } from './state.js'
 
 /** What sequential and concurrent delivery use of their run. */
-export interface RunScope<T> extends RetryScope<T> {
+export interface RunScope<T> {
+  readonly state: ConsumerState<T>
+  readonly control: RunControl<T>
+  readonly policy: ErrorPolicy<T>
   readonly options: RunOptions<T>
   readonly reader: ConsumerReader<T>
   readonly caller: HandlerCaller<T>
@@ -13,14 +18,11 @@ export interface RunScope<T> extends RetryScope<T> {
   readonly decode: (stored: Entry<Buffer>) => Entry<T>
 }
 
-/** The entries of an index range that passed the filters, as they are stored. */
-export interface Part {
+/** The entries of an index range that passed the filters. */
+export interface Part<T = unknown> {
   stored: Entry<Buffer>[]
+  /** The decoded entries, if known. They serve only one call, because the handler may change them. */
+  entries?: Entry<T>[] | undefined
   firstIndex: number
   lastIndex: number
-}
-
-export interface DecodedPart<T> extends Part {
-  /** In the order of `stored`. */
-  entries: Entry<T>[]
 }

@@ -45,7 +45,8 @@ async function findRemovedHeads(
   firstIndex: number,
 ): Promise<Unfinished[] | undefined> {
   const read = async (index: number) => (await log.getStored([index], 1))[0]!
-  const mayHaveStubs = (log.compactions ?? 0) > 0 || (log.rewrites ?? 0) > 0
+  // Any file log may have some, even if it was never compacted: a restore brings those of the archive.
+  const mayHaveStubs = log.rewrites !== undefined
 
   const removed: Unfinished[] = []
   for (const [i, head] of heads.entries()) {

@@ -263,7 +263,7 @@ describe('a consumer of an owned log', () => {
     const consumer = wal.consumer('follow-up', { stallTimeoutMs: 1000 })
     const running = consumer.run(() => Promise.reject(new WalError('WAL_OVERLOADED', 'The key is busy.')))
     await pass(500)
-    expect([wal.consumers()[0], health(wal).ok]).toMatchObject([{ state: 'retrying', throttled: true }, true])
+    expect([wal.consumers()[0], health(wal).ok]).toMatchObject([{ state: 'retrying' }, true])
 
     await pass(600)
     expect(health(wal).reasons.join()).toContain('is stalled')

@@ -19,12 +19,6 @@ const CASES: [alert: string, series: Record<string, string>][] = [
   // The application reopened the log between two scrapes.
   ['WalrusFailed', { walrus_failures_total: '0+0x112 1+0x66' }],
   ['WalrusConsumerStopped', { 'walrus_consumer_state{state="stopped"}': incident(1) }],
-  ['WalrusConsumerRetrying', { 'walrus_consumer_state{state="retrying"}': incident(1) }],
-  // The consumer is always retrying, but during the healthy hours only because it is throttled.
-  [
-    'WalrusConsumerRetrying',
-    { 'walrus_consumer_state{state="retrying"}': '1+0x179', walrus_consumer_throttled: '1+0x59 0+0x59 1+0x59' },
-  ],
   ['WalrusKeysRetrying', { walrus_consumer_retrying_keys: incident(3) }],
   ['WalrusConsumerStalled', { walrus_consumer_stalled_seconds: incident(90) }],
   ['WalrusConsumerLagGrows', { walrus_consumer_lag_entries: '20000+0x59 20000+100x59 26000-100x59' }],
