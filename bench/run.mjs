@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { parseArgs } from 'node:util'
 import { measure } from './lib/measure.mjs'
-import { costRatio, formatResult, HEADINGS, publish } from './lib/report.mjs'
+import { costRatio, formatResult, PUBLISHED_GROUPS, publish } from './lib/report.mjs'
 import { workloads } from './workloads/index.mjs'
 
 const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
@@ -14,7 +14,7 @@ const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
   --base COMMIT|DIR  compare with another commit or a built checkout; exit 1 on a regression
   --processes N      fresh processes per side of a --base comparison (default 5)
   --threshold N      slowdown in percent that counts as a regression (default 10)
-  --publish          run the published groups, write bench/results and update the README and the docs
+  --publish          run the named groups, or all published ones, and update bench/results and the tables
   --rounds N         measured rounds per contender (default 5)
   --scale N          multiply data sizes by N (default 1)
   --cpu              use CPU time for every timed workload, which is steadier on a busy machine
@@ -46,8 +46,7 @@ else await main()
 async function main() {
   const selected = selectWorkloads()
   const [rounds, scale, threshold, processes] = ['rounds', 'scale', 'threshold', 'processes'].map(positiveNumber)
-  if (options.publish && (options.base || options.cpu || names.length > 0))
-    fail('--publish replaces all figures, so it cannot be combined with --base, --cpu or workload names.')
+  if (options.publish && (options.base || options.cpu)) fail('--publish cannot be combined with --base or --cpu.')
   mkdirSync(SCRATCH, { recursive: true })
   if (statfsSync(SCRATCH).type === TMPFS_MAGIC) fail(`${SCRATCH} is on tmpfs, where fsync does nothing. Use a disk.`)
   const base = options.base && buildBase(options.base)
@@ -80,7 +79,11 @@ async function main() {
 }
 
 function selectWorkloads() {
-  if (options.publish) return workloads.filter(({ group }) => group in HEADINGS)
+  if (options.publish) {
+    if (!names.every(name => PUBLISHED_GROUPS.includes(name)))
+      fail(`--publish replaces entire tables, so name only these groups: ${PUBLISHED_GROUPS.join(', ')}.`)
+    return workloads.filter(({ group }) => (names.length > 0 ? names : PUBLISHED_GROUPS).includes(group))
+  }
   const matches = (workload, name) => workload.name === name || workload.group === name
   for (const name of names) {
     if (!workloads.some(workload => matches(workload, name)))

@@ -6,6 +6,7 @@ const CITIES = ['London', 'Berlin', 'Lisbon', 'Austin', 'Osaka']
 export const START_TIME = Date.UTC(2024, 0, 1)
 
 export const times = (length, create) => Array.from({ length }, (_, i) => create(i))
+export const median = values => values.toSorted((a, b) => a - b)[values.length >> 1]
 
 /** Payloads are created in advance, so that no contender pays for them. */
 function pooled(create) {

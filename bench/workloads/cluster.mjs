@@ -51,22 +51,20 @@ function failover(victim, signal) {
 const onServers = (store, startServers) =>
   contender(store, { measured: 'operations', warmUpOperations: WARM_UP_OPERATIONS, startServers })
 
-/** The row of the README. */
-export const clusterJob = {
-  name: 'three-hosts',
-  title: 'The service on three hosts, against PostgreSQL with two standbys',
-  unit: 'operations/s',
-  target: 0.8,
-  warmUpMs: 1,
-  skip,
-  contenders: {
-    'walrus-wal': onServers('jetstream', async context => ({ servers: (await startNatsCluster(context)).servers })),
-    PostgreSQL: onServers('postgres', startPostgresCluster),
-  },
-}
-
-// A frozen process stands for a lost machine, because it closes no connections.
 export const cluster = [
+  {
+    name: 'three-hosts',
+    title: 'The service on three hosts, against PostgreSQL with two standbys',
+    unit: 'operations/s',
+    target: 0.8,
+    warmUpMs: 1,
+    skip,
+    contenders: {
+      'walrus-wal': onServers('jetstream', async context => ({ servers: (await startNatsCluster(context)).servers })),
+      PostgreSQL: onServers('postgres', startPostgresCluster),
+    },
+  },
+  // A frozen process stands for a lost machine, because it closes no connections.
   { name: 'failover-host-killed', title: 'Pause when the owner is killed', ...failover('host', 'SIGKILL') },
   { name: 'failover-host-lost', title: "Pause when the owner's machine is lost", ...failover('host', 'SIGSTOP') },
   { name: 'failover-server-killed', title: 'Pause when the NATS leader is killed', ...failover('server', 'SIGKILL') },

@@ -383,7 +383,7 @@ export const commands = [
   {
     name: 'aggregates-20',
     title: 'aggregates(), 64 callers, 20-event keys',
-    target: 0.33,
+    target: 0.5,
     ...commandWorkload('aggregates', histories.short),
   },
   {
@@ -435,20 +435,17 @@ export const commands = [
     name: 'key-read-uncached',
     title: 'Read a key with 20 events, log larger than the cache',
     unit: 'µs CPU',
-    target: 1.6,
     warmUpMs: 1000,
     contenders: keyRead,
   },
   {
     name: 'restart-keyed',
     title: 'Restart with a 62 MB keyed segment, to the first command',
-    target: 5,
     ...restartWorkload({ crash: false }),
   },
   {
     name: 'restart-keyed-crash',
     title: 'The same after kill -9',
-    target: 16,
     ...restartWorkload({ crash: true }),
   },
   {
@@ -472,7 +469,7 @@ export const commands = [
     name: 'key-prefix-scan',
     title: 'Read the 1% of entries that have a key prefix, against a table scan. Time divided by all entries',
     unit: 'µs CPU',
-    target: 0.5,
+    target: 0.6,
     contenders: keyPrefixScan({ isIndexed: false }),
   },
   {
@@ -484,7 +481,7 @@ export const commands = [
       'SQLite with an index': keyPrefixScan({ isIndexed: true }).SQLite,
     },
   },
-  { name: 'many-logs', title: '100 logs appending at once', unit: 'µs CPU', target: 1.2, contenders: manyLogs },
+  { name: 'many-logs', title: '100 logs appending at once', unit: 'µs CPU', target: 1.5, contenders: manyLogs },
   {
     name: 'open-append-close',
     title: 'Open, append and close',

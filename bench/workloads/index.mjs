@@ -1,6 +1,7 @@
 import { cluster } from './cluster.mjs'
 import { commands } from './commands.mjs'
 import { consumers } from './consumers.mjs'
+import { followers } from './followers.mjs'
 import { history } from './history.mjs'
 import { jetstream } from './jetstream.mjs'
 import { keys } from './keys.mjs'
@@ -9,6 +10,7 @@ import { lifecycle } from './lifecycle.mjs'
 import { lines } from './lines.mjs'
 import { operations } from './operations.mjs'
 import { jobs, peers } from './peers.mjs'
+import { producers } from './producers.mjs'
 import { reasons } from './reasons.mjs'
 import { service } from './service.mjs'
 import { stalls } from './stalls.mjs'
@@ -36,6 +38,8 @@ import { stalls } from './stalls.mjs'
 export const workloads = Object.entries({
   jobs,
   reasons,
+  producers,
+  followers,
   peers,
   lines,
   operations,

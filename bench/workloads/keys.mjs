@@ -11,7 +11,8 @@ const EVENTS = 1_000_000
 const LONG_KEYS = 2000
 const SHORT_KEYS = 198_000
 
-const randomLongKey = ({ scaled }) => `account-${random(scaled(LONG_KEYS)) - 1}`
+/** Each key once. The stride is a prime, so that consecutive reads are not neighbors in the log. */
+const longKeys = ({ scaled }) => times(scaled(LONG_KEYS), i => `account-${(i * 7919) % scaled(LONG_KEYS)}`)
 const randomShortKey = ({ scaled }) => `order-${random(scaled(SHORT_KEYS)) - 1}`
 
 /** Yields the key and version of every event, in batches. */
@@ -44,8 +45,8 @@ async function openLog(context) {
   return wal
 }
 
-async function openDatabase(context) {
-  const directory = await context.fixture('keyed', async path => {
+function keyedDatabase(context) {
+  return context.fixture('keyed', async path => {
     const db = await openSqlite(path, 'OFF')
     db.pragma('journal_mode = MEMORY')
     db.exec('CREATE TABLE events (id INTEGER PRIMARY KEY, key TEXT, version INTEGER, data TEXT); BEGIN')
@@ -55,13 +56,47 @@ async function openDatabase(context) {
       for (const [i, { key, version }] of batch.entries()) insert.run(key, version, texts[i])
     db.exec('CREATE UNIQUE INDEX by_key ON events (key, version); COMMIT').close()
   })
-  const db = await openSqlite(directory)
-  context.after(() => db.close())
-  return {
-    version: db.prepare('SELECT max(version) FROM events WHERE key = ?').pluck(),
-    read: db.prepare('SELECT data FROM events WHERE key = ? ORDER BY version').pluck(),
+}
+
+/** `read` returns the events of a key. */
+const keyReaders = {
+  async 'walrus-wal'(context) {
+    const wal = await context.walrus.openWal(await keyedLog(context), { encoding: context.walrus.json() })
+    return { read: key => wal.replay({ key }).toArray(), close: () => wal.close() }
+  },
+  async SQLite(context) {
+    const db = await openSqlite(await keyedDatabase(context))
+    const select = db.prepare('SELECT data FROM events WHERE key = ? ORDER BY version').pluck()
+    return { read: key => select.all(key).map(text => JSON.parse(text)), close: () => db.close() }
+  },
+}
+
+async function readAll(reader, keys) {
+  for (const key of keys) assert.equal((await reader.read(key)).length, 20)
+  return keys.length
+}
+
+/** Each step opens the store, so its own caches are empty. The page cache is not. */
+const readingCold = open => async context => {
+  const keys = longKeys(context)
+  // Creates the fixture.
+  await (await open(context)).close()
+  return async () => {
+    const reader = await open(context)
+    return readAll(reader, keys).finally(reader.close)
   }
 }
+
+const readingWarm = open => async context => {
+  const keys = longKeys(context)
+  const reader = await open(context)
+  context.after(reader.close)
+  // A read that goes through the thread pool is not cached, so one pass can leave gaps.
+  for (let pass = 0; pass < 3; pass++) await readAll(reader, keys)
+  return () => readAll(reader, keys)
+}
+
+const forEachReader = setUp => Object.fromEntries(Object.entries(keyReaders).map(([name, open]) => [name, setUp(open)]))
 
 async function usedMemory() {
   // Array buffers are freed in the background after a collection.
@@ -94,7 +129,9 @@ export const keys = [
         }
       },
       async SQLite(context) {
-        const { version } = await openDatabase(context)
+        const db = await openSqlite(await keyedDatabase(context))
+        context.after(() => db.close())
+        const version = db.prepare('SELECT max(version) FROM events WHERE key = ?').pluck()
         return () => {
           for (let i = 0; i < 100; i++) assert.ok(version.get(randomShortKey(context)))
           return 100
@@ -103,26 +140,18 @@ export const keys = [
     },
   },
   {
-    name: 'key-read',
-    title: 'Read one of 2,000 keys with 20 events, which fit in the cache',
+    name: 'key-read-cold',
+    title: 'Read one of 2,000 keys with 20 events, for the first time since opening',
     unit: 'µs CPU',
-    target: 1.6,
-    contenders: {
-      async 'walrus-wal'(context) {
-        const wal = await openLog(context)
-        return async () => {
-          assert.equal((await wal.replay({ key: randomLongKey(context) }).toArray()).length, 20)
-          return 1
-        }
-      },
-      async SQLite(context) {
-        const { read } = await openDatabase(context)
-        return () => {
-          assert.equal(read.all(randomLongKey(context)).map(text => JSON.parse(text)).length, 20)
-          return 1
-        }
-      },
-    },
+    target: 3.5,
+    contenders: forEachReader(readingCold),
+  },
+  {
+    name: 'key-read-warm',
+    title: 'The same once the cache holds them',
+    unit: 'µs CPU',
+    target: 2,
+    contenders: forEachReader(readingWarm),
   },
   {
     name: 'key-memory',

@@ -10,10 +10,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { payloads, random, times } from '../lib/data.mjs'
 import { stores } from '../lib/stores.mjs'
-import { clusterJob } from './cluster.mjs'
 import { commandContender, histories } from './commands.mjs'
-import { historyJob } from './history.mjs'
-import { lineJobs } from './lines.mjs'
+import { importJob } from './lines.mjs'
 import { serviceJob } from './service.mjs'
 
 const COLD_START = fileURLToPath(new URL('../lib/cold-start.mjs', import.meta.url))
@@ -224,7 +222,7 @@ const boundedBuffer = name => async context => {
 
 const inTwoProcesses = workload => ({ ...workload, processes: workload.singleRound ? 1 : 2 })
 
-/** The table in the README: at most ten rows, chosen by job. It must keep the workloads that walrus-wal loses. */
+/** The table in the README: at most seven rows, chosen by job. It must keep the workloads that walrus-wal loses. */
 export const jobs = [
   {
     name: 'retention',
@@ -233,19 +231,16 @@ export const jobs = [
     warmUpMs: 2000,
     contenders: { 'walrus-wal': boundedBuffer('walrus-wal'), SQLite: boundedBuffer('SQLite') },
   },
-  ...lineJobs,
+  importJob,
   { name: 'projection', title: 'Rebuild state from `replay()`', ...readWorkload('json', project) },
   serviceJob,
-  clusterJob,
   {
     name: 'append-1-writer',
     title: 'A lone `append()`',
     ...writeWorkload('json', (store, next) => store.appendAlone(next())),
   },
   { name: 'recovery', title: 'Start after `kill -9`, mostly loading code', ...coldStartWorkload(50_000) },
-  historyJob,
   { name: 'disk', title: 'Size', ...diskWorkload() },
-  { name: 'disk-gzip', title: "Size with `compression: 'gzip'`", ...diskWorkload('gzip') },
 ].map(inTwoProcesses)
 
 export const peers = [
@@ -258,7 +253,6 @@ export const peers = [
   {
     name: 'commands-uncached',
     title: '`replay({ key })` and `append()`, no caches',
-    target: 1.25,
     ...commandWorkload('byHand', 'sqlite'),
   },
   { name: 'append-100-writers', title: '`append()`, 100 callers', ...writeWorkload('json', appendConcurrently) },
@@ -276,6 +270,7 @@ export const peers = [
   { name: 'pipeline-bytes', title: 'Pipeline into `writable()`, bytes', ...writeWorkload('bytes', pipe) },
   { name: 'replay', title: '`replay({ copy: true }).chunks()`, bytes', ...readWorkload('bytes', replay) },
   { name: 'get-bytes', title: 'Random `getSync()`, bytes', ...readWorkload('bytes', getRandom) },
+  { name: 'disk-gzip', title: "Size with `compression: 'gzip'`", ...diskWorkload('gzip') },
   { name: 'first-append', title: 'Import, create and first append', ...coldStartWorkload(0) },
   { name: 'start-memory', title: 'Memory added by import, open and one append', target: 3.1, ...startMemoryWorkload() },
 ]

@@ -1,0 +1,81 @@
+// A tail in another process, against a hand-written one on fs.watch().
+import { fork } from 'node:child_process'
+import { once } from 'node:events'
+import { closeSync, constants, openSync, writeSync } from 'node:fs'
+import { open } from 'node:fs/promises'
+import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { median, payloads } from '../lib/data.mjs'
+
+const ENTRIES = 200
+const PREALLOCATED_BYTES = 8 * 2 ** 20
+
+async function logWriter({ walrus, directory, after }) {
+  const wal = await walrus.openWal(directory, { encoding: walrus.json() })
+  after(() => wal.close())
+  return data => wal.append(data)
+}
+
+/** Appends a line durably, and then publishes the length of the file. */
+async function writerByHand({ directory, after }) {
+  const log = await open(join(directory, 'log'), constants.O_CREAT | constants.O_WRONLY | constants.O_DSYNC)
+  const lengthFile = openSync(join(directory, 'length'), 'w')
+  after(() => log.close().then(() => closeSync(lengthFile)))
+  await log.write(Buffer.alloc(PREALLOCATED_BYTES))
+
+  const length = new Float64Array(1)
+  return async data => {
+    length[0] += (await log.write(`${JSON.stringify(data)}\n`, length[0])).bytesWritten
+    writeSync(lengthFile, length, 0, 8, 0)
+  }
+}
+
+/** `pick({ delaysMs, cpuMs })` returns the figure of a round. */
+function contenders(pauseMs, pick) {
+  const contender = isByHand => async context => {
+    const append = await (isByHand ? writerByHand(context) : logWriter(context))
+    const config = { isByHand, root: context.root, directory: context.directory }
+    const follower = fork(new URL('../lib/follower.mjs', import.meta.url), [JSON.stringify(config)], { execArgv: [] })
+    const reply = async () => (await once(follower, 'message'))[0]
+    // An exit ends this process too, which would otherwise wait for a reply forever.
+    follower.on('exit', code => code === 0 || process.exit(1))
+    context.after(() => follower.disconnect())
+    await reply()
+
+    async function round() {
+      follower.send(ENTRIES)
+      await reply()
+      const report = reply()
+      const starts = []
+      for (let seq = 0; seq < ENTRIES; seq++) {
+        starts.push(Number(process.hrtime.bigint()))
+        await append({ seq, ...payloads.json(seq) })
+        if (pauseMs > 0) await sleep(pauseMs)
+      }
+      const { arrivals, cpuMs } = await report
+      return pick({ delaysMs: arrivals.map((arrival, seq) => (arrival - starts[seq]) / 1e6), cpuMs })
+    }
+
+    // One round of warm-up is too few entries for V8 to optimize the follower.
+    await round()
+    return round
+  }
+  return { 'walrus-wal': contender(false), '`fs.watch()` by hand': contender(true) }
+}
+
+export const followers = [
+  {
+    name: 'follower-latency',
+    title: 'From `append()` to a tail in another process, median',
+    unit: 'ms',
+    target: 7,
+    contenders: contenders(0, ({ delaysMs }) => median(delaysMs)),
+  },
+  {
+    name: 'follower-cpu',
+    title: 'That tail per commit, with one about every 4 ms',
+    unit: 'ms CPU',
+    target: 4.8,
+    contenders: contenders(3, ({ cpuMs }) => cpuMs / ENTRIES),
+  },
+]
