@@ -21,7 +21,7 @@ const rows = rowsOf(readProjectFile('test/failure-catalog.md'))
 
 it('names tests for every failure in durability.md', () => {
   const tested = new Set(rows.map(([failure]) => failure))
-  const [, catalog] = readProjectFile('docs/reference/durability.md').split('## Failure catalog')
+  const [, catalog] = readProjectFile('docs/reference/durability.md').split('## Other failures')
   const documented = rowsOf(catalog!).map(([failure]) => failure)
   expect(documented).not.toEqual([])
   expect(documented.filter(failure => !tested.has(failure))).toEqual([])
