@@ -11,7 +11,7 @@ export interface RunControlConfig<T> {
   schedule: WriteSchedule
   /** Whether the run's timers keep the process alive. */
   ref: boolean
-  /** Called with the position that `consumer.position` and `consumer.checkpoint()` refer to from now on. */
+  /** Called with the position that `consumer.position` refers to from now on. */
   onDeliver: (position: Position, context: ReadContext) => void
 }
 
