@@ -15,6 +15,8 @@ export interface RunHooks {
    * result of this function as its `data`. The text is valid JSON without a line break.
    */
   readonly wrapJson?: ((text: string) => unknown) | undefined
+  /** Awaited before each write of the checkpoint, also after the run. It lets `deadLetter` sync many entries at once. */
+  readonly beforeCheckpoint?: (() => Promise<void>) | undefined
 }
 
 export function hooksOf<T>(options: RunOptions<T>): RunHooks {
