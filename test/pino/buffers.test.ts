@@ -20,8 +20,8 @@ async function leaveBacklog() {
 
 it('stores lines of any characters in a small buffer, wherever the writes cut them', async () => {
   const sink = await startSink()
-  const transport = await openTransport({ url: sink.url, maxBytes: 65_536, exitTimeoutMs: 8000 })
-  const wide = Array<string>(12).fill('€'.repeat(1000))
+  const transport = await openTransport({ url: sink.url, maxBytes: 1 << 18, exitTimeoutMs: 8000 })
+  const wide = Array<string>(12).fill('€'.repeat(4000))
   const bytes = Buffer.from('aé\n')
   for (const chunk of [bytes.subarray(0, 2), bytes.subarray(2), 'b\ud83c\n', `${wide.join('\n')}\n`, 'no end'])
     await new Promise(resolve => transport.stream.write(chunk, resolve))
@@ -49,9 +49,9 @@ describe('several processes', () => {
 
   it('look for abandoned buffers at exit, and drop nothing from one that is larger than their own', async () => {
     const [fs, sink, down] = [new SimulatedFileSystem(), await startSink(), await startSink(() => 503)]
-    const small = await openTransport({ url: sink.url, maxBytes: 65_536, exitTimeoutMs: 8000 }, fs)
+    const small = await openTransport({ url: sink.url, maxBytes: 1 << 18, exitTimeoutMs: 8000 }, fs)
     const large = await openTransport({ url: down.url }, fs)
-    await large.log(1, 300, 1000)
+    await large.log(1, 300, 4000)
     await large.exit()
 
     await small.exit()
@@ -66,7 +66,7 @@ describe('several processes', () => {
     await Promise.all([second.log(2), third.log(3)])
     await Promise.all([first.exit(), second.exit(), third.exit()])
 
-    sink.answer = ({ lines }) => (numbersOf(lines).includes(2) ? 400 : 204)
+    sink.answer = ({ lines }) => (numbersOf(lines).includes(2) ? 500 : 204)
     await until(async () => {
       await (await open(100)).exit()
       return sink.stored.length > 0

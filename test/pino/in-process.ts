@@ -15,7 +15,7 @@ export const countIn = (reports: string, problem: string) =>
 
 /** The transport without pino, with short delays. It exits when the test ends. */
 export async function openTransport(
-  options: Omit<PinoTransportOptions, 'directory'>,
+  options: Omit<PinoTransportOptions, 'directory'> & { directory?: string },
   fileSystem: FileSystem = new SimulatedFileSystem(),
 ) {
   const reports: string[] = []

@@ -1,4 +1,4 @@
-// Which lines the transport skips, and what an exit sends. test/simulation/pino combines these situations.
+// Which lines the transport moves or skips, and what an exit sends. test/simulation/pino combines these situations.
 import { describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { range } from '../contract/fixture.js'
@@ -22,10 +22,10 @@ describe('a refused line', () => {
     sink.answer = () => 204
     await until(() => sink.stored.length === 20)
     expect(sortedNumbersOf(sink.stored)).toEqual(range(1, 20))
-    expect(transport.hasReported('kept until the sink accepts another')).toBe(true)
+    expect(transport.hasReported('refused lines moved to /logs/refused')).toBe(true)
   })
 
-  it('skips only the lines that a firewall refuses', async () => {
+  it('moves only the lines that a firewall refuses', async () => {
     const sink = await startSink(refusing(n => n % 10 === 5, 403))
     const transport = await openTransport({ url: sink.url, exitTimeoutMs: 8000 })
     await transport.log(1, 30)
@@ -33,7 +33,8 @@ describe('a refused line', () => {
     await transport.exit()
 
     expect(sortedNumbersOf(sink.stored)).toEqual(range(1, 30).filter(n => n % 10 !== 5))
-    expect(transport.count('rejected lines skipped')).toBe(3)
+    expect([transport.count('will retry'), transport.count('refused lines remain in the buffer')]).toEqual([3, 3])
+    expect(transport.reports.at(-1)).toContain('HTTP 403')
   })
 
   it.each([400, 403])(
@@ -67,23 +68,14 @@ describe('a refused line', () => {
   it.each([
     ['at random', (random: Random) => random.chance(0.5)],
     ['in turns', (_: Random, request: number) => request % 2 === 0],
-  ])('is rarely skipped if a broken gateway gets half of the requests %s', async (_, isBroken) => {
+  ])('is never lost if a broken gateway gets half of the requests %s', async (_, isBroken) => {
     const [sink, random] = [await startSink(), new Random(1)]
     sink.answer = () => (isBroken(random, sink.requests.length) ? 400 : 204)
     const transport = await openTransport({ url: sink.url, chunkMaxEntries: 1 })
-    await transport.log(1, 300)
-    await until(() => sink.stored.length >= 290)
-  })
-
-  it('takes the evidence for an adopted buffer from the lines of its own', async () => {
-    const [fs, sink] = [new SimulatedFileSystem(), await startSink(refusing(n => n <= 4))]
-    const [first, second] = [await openTransport({ url: sink.url }, fs), await openTransport({ url: sink.url }, fs)]
-    await second.log(1, 4)
-    await Promise.all([first.exit(), second.exit()])
-
-    const transport = await openTransport({ url: sink.url, retry: { maxDelayMs: 10_000 } }, fs)
-    let n = 4
-    await until(() => transport.log(++n).then(() => transport.hasReported('rejected lines skipped')))
+    await transport.log(1, 30)
+    await until(() => sink.stored.length >= 10 && transport.hasReported('refused lines moved'))
+    sink.answer = () => 204
+    await until(() => sink.stored.length === 30)
   })
 
   it("is counted if retry.then: 'skip' gives it up", async () => {
@@ -124,6 +116,19 @@ describe('an exit', () => {
     await transport.log(1, 7)
     await transport.exit()
     expect(transport.reports).toEqual(['walrus-wal/pino: unsent lines remain in the buffer (7 lines)'])
+  })
+
+  it('says why lines remain after a single failure, and names chunkMaxBytes for several lines', async () => {
+    const sink = await startSink(() => 500)
+    for (const lines of [1, 5]) {
+      const transport = await openTransport({ url: sink.url, retry: { minDelayMs: 60_000 }, exitTimeoutMs: 300 })
+      const requests = sink.requests.length
+      await transport.log(1, lines)
+      await until(() => sink.requests.length > requests)
+      await transport.exit()
+      expect(transport.reports).toEqual([expect.stringMatching(/unsent lines remain .*: HTTP 500/)])
+      expect(transport.hasReported('lower chunkMaxBytes')).toBe(lines > 1)
+    }
   })
 
   it('counts the buffers that it has no time to adopt', async () => {

@@ -80,7 +80,7 @@ it.each([
   { url: 'http://127.0.0.1/' },
   { directory: 'unused' },
   { directory: 'unused', url: 'localhost:9428' },
-  { directory: 'unused', url: 'http://127.0.0.1/', maxBytes: 1 },
+  { directory: 'unused', url: 'http://127.0.0.1/', maxBytes: (1 << 18) - 1 },
   { directory: 'unused', url: 'http://127.0.0.1/', onError: 'stop' },
   { directory: 'unused', url: 'http://127.0.0.1/', exitTimeoutMs: -1 },
   { directory: 'unused', url: 'http://127.0.0.1/', maxAgeMs: 0 },
