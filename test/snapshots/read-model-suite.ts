@@ -105,7 +105,7 @@ export function readModelSuite(connect: (path: string) => Database): void {
 
   it.each([
     ['takes all batches that it can', 0, [3000]],
-    ['of a slow apply ends with a batch, and lets the event loop turn', 0.02, [1500, 1500]],
+    ['of a slow apply ends with a batch, and lets the event loop turn', 0.04, [1500, 1500]],
   ])('a transaction %s', async (_, msPerEntry, expected) => {
     const wal = await open()
     for (let i = 0; i < 10; i++)
