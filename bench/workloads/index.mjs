@@ -8,6 +8,7 @@ import { keys } from './keys.mjs'
 import { large } from './large.mjs'
 import { lifecycle } from './lifecycle.mjs'
 import { lines } from './lines.mjs'
+import { models } from './models.mjs'
 import { operations } from './operations.mjs'
 import { jobs, peers } from './peers.mjs'
 import { producers } from './producers.mjs'
@@ -49,6 +50,7 @@ export const workloads = Object.entries({
   service,
   cluster,
   history,
+  models,
   stalls,
   lifecycle,
   large,
