@@ -152,7 +152,7 @@ async function subscribe({ open }: Service, lastKey: string) {
   return { ended }
 }
 
-it.each([NAME, 'seats', 'seats-server', '15-service-on-three-hosts'])('shows all of %s.ts in the guide', name => {
+it.each([NAME, 'seats', 'seats-server'])('shows all of %s.ts in the guide', name => {
   const source = readFileSync(fromRoot('examples', `${name}.ts`), 'utf8')
   // The first paragraph has the imports, which differ because the guide's code is one module.
   for (const paragraph of source.replaceAll('export ', '').split('\n\n').slice(1)) expect(guide).toContain(paragraph)

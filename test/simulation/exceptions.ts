@@ -84,7 +84,7 @@ export const EXCEPTIONS = {
     CALLS,
     'The owner crashed or froze, a NATS message was lost, or the function took longer than `timeoutMs`.',
   ],
-  waitCountsFromSending: [CALLS, 'the wait of a call counts from when its process could first send it to this owner.'],
+  waitCountsFromSending: [CALLS, 'The wait counts from when its process could first send it to this owner.'],
 
   // ---- health() may pass or fail
   aheadOfFollower: ['docs/reference/semantics.md', 'The consumer waits and counts as stalled, so `health()` fails.'],

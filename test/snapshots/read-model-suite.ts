@@ -325,6 +325,22 @@ export function readModelSuite(connect: (path: string) => Database): void {
     expect(await sums(wal).current()).toBe(1000)
   })
 
+  it('tells of a deletion that was erased by the firstVersion of the next entry', async () => {
+    const wal = await open()
+    const received: unknown[] = []
+    const view = sums(wal, { apply: ({ data, firstVersion }) => received.push([data, firstVersion]) })
+    await wal.append(1, { key: 'k' })
+    await view.catchUp()
+    await wal.deleteKey('k', 2000)
+    await wal.append(3, { key: 'k' })
+    await wal.compact()
+    await view.catchUp()
+    expect(received).toEqual([
+      [1, undefined],
+      [3, 3],
+    ])
+  })
+
   it('refuses a database that was built for another prefix', async () => {
     const wal = await open()
     await fill(wal, 1)
