@@ -10,6 +10,7 @@ import { checkHealth } from './health.js'
 import { type Call, FAULTS, History } from './history.js'
 import { checkLiveness } from './liveness.js'
 import { Member, TRIGGER_KEY } from './member.js'
+import { checkMessages } from './messages.js'
 import { checkSafety } from './safety.js'
 
 /** The normal load, as a share of the capacity. */
@@ -71,6 +72,9 @@ class Service {
     checkSafety(history, await wal.replay().toArray(), this.#run)
     checkLiveness(history, this.#run)
     await Promise.all(this.#available().map(member => this.#close(member)))
+
+    await sleep(SECOND)
+    if (this.#plan.messages) await checkMessages(this.#machine, this.#run, this.#plan.messages === 'large')
   }
 
   async #waitFor(condition: () => boolean, limitMs: number, alarm: string): Promise<void> {
@@ -108,6 +112,7 @@ class Service {
     await member.wal!.close().catch(error => {
       this.#failedWithout(['fillDisk'], startedAt, `liveness:close-failed:${withoutValues(error.message)}`)
     })
+    if (member.isInOnOwner) this.#failedWithout(FAULTS, startedAt, 'liveness:closed-before-onOwner')
     // It waits for onOwner, for its own calls and for the running functions.
     const isSlow = clock.now - startedAt > 3 * this.#plan.timeoutMs && !this.#history.hasHiddenQueue
     if (isSlow) this.#failedWithout(FAULTS, startedAt, 'liveness:slow-close')
@@ -161,7 +166,10 @@ class Service {
     calls.push(call)
     this.#unsettled.set(call, member)
 
-    const error = await member.wal!.call('book', call.id).catch(error => error)
+    const error = await member.wal!.call('book', call.id).then(
+      id => (id === call.id ? undefined : new Error('wrong-result')),
+      error => error,
+    )
     if (!this.#unsettled.delete(call)) return
     call.endedAt = clock.now
     call.outcome = error?.code ?? error?.message ?? 'ok'

@@ -34,6 +34,8 @@ export interface Plan {
   retries?: true | undefined
   /** `onOwner` runs a consumer with the default policy, whose handler runs commands on the service's key. */
   consumer?: true | undefined
+  /** At the end, other processes exchange all kinds of values and errors. Those that are too large take long. */
+  messages?: 'small' | 'large' | undefined
   steps: Step[]
 }
 
@@ -65,6 +67,7 @@ export function generate(random: Random): Plan {
     workMs: timeoutMs / random.pick(25, 40),
     retries: random.maybe(0.2, true),
     consumer: random.maybe(0.4, true),
+    messages: random.maybe(0.2, 'small'),
     steps: steps.sort((a, b) => a.at - b.at),
   }
 }

@@ -34,6 +34,8 @@ export class History {
   readonly refusalCounts: (() => number)[] = []
   /** The last entry that the consumer of `onOwner` has handled. */
   handledIndex = 0
+  /** The most functions that have run at once in one process. */
+  mostRunning = 0
 
   constructor(plan: Plan) {
     this.plan = plan

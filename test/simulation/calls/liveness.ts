@@ -16,26 +16,52 @@ export function checkLiveness(history: History, run: Run): void {
   const counted = history.refusalCounts.reduce((sum, count) => sum + count(), 0)
   if (counted < refusals) run.alarm('health:refusals-not-counted', `${counted} of ${refusals}`)
 
-  if (allows('hiddenQueue', history.hasHiddenQueue)) return
+  const notOk = calls.filter(({ outcome }) => outcome !== 'ok').length
+  if (counted > notOk) run.alarm('health:refusals-overcounted', `${counted} of ${notOk}`)
+
+  checkDeadlines(history, run)
+  const alarm = (name: string, detail: string) =>
+    allows('hiddenQueue', history.hasHiddenQueue) || run.alarm(name, detail)
 
   // Without a fault, a call succeeds or is refused. That includes clean handovers.
   const unexplained = failed.filter(
     call => call.outcome !== 'WAL_OVERLOADED' && !allows('lostOwner', hadFault(call.calledAt, call.endedAt!)),
   )
   const other = unexplained.find(({ outcome }) => outcome !== 'WAL_OUTCOME_UNKNOWN')
-  if (other !== undefined) run.alarm(`liveness:call-failed:${other.outcome}`, `call ${other.id}`)
+  if (other !== undefined) alarm(`liveness:call-failed:${other.outcome}`, `call ${other.id}`)
   else if (unexplained.length > MAX_UNKNOWN_SHARE * calls.length)
-    run.alarm('liveness:unknown-outcomes', `${unexplained.length} of ${calls.length}, first ${unexplained[0]!.id}`)
+    alarm('liveness:unknown-outcomes', `${unexplained.length} of ${calls.length}, first ${unexplained[0]!.id}`)
 
   const late = failed.find(call => !isDisturbed(history, call))
-  if (late !== undefined) run.alarm('liveness:no-recovery', `call ${late.id}: ${late.outcome}`)
+  if (late !== undefined) alarm('liveness:no-recovery', `call ${late.id}: ${late.outcome}`)
 
   for (const step of plan.steps.filter(step => step.do === 'overload')) {
     // Any design answers some calls within the first timeout.
     const [from, to] = [step.at + timeoutMs, step.at + step.forMs]
     if (hadFault(from, to) || history.had(['restart'], from - 2 * timeoutMs, to)) continue
     const goodput = successesPerMs(calls, from, to) / history.capacity
-    if (goodput < MIN_GOODPUT) run.alarm('liveness:goodput', `${Math.round(100 * goodput)}%`)
+    if (goodput < MIN_GOODPUT) alarm('liveness:goodput', `${Math.round(100 * goodput)}%`)
+  }
+}
+
+/** A call fails neither before its limit nor long after it. */
+function checkDeadlines(history: History, run: Run): void {
+  const { timeoutMs, maxRunningCalls, work } = history.plan
+  // Otherwise the owner's timers are late.
+  const isResponsive = work === 'busy-key' || work === 'pool'
+
+  for (const { id, calledAt, endedAt, outcome, isNotRun } of history.calls) {
+    if (endedAt === undefined || history.had(['kill', 'freeze', 'stall'], calledAt - 2 * timeoutMs, endedAt)) continue
+    const isRefused = outcome === 'WAL_OVERLOADED' && isNotRun
+    if (!isRefused && outcome !== 'WAL_OUTCOME_UNKNOWN' && outcome !== 'ok') continue
+
+    const [limitMs, tookMs] = [isRefused ? timeoutMs / 3 : timeoutMs, endedAt - calledAt]
+    const detail = `call ${id}: ${outcome} after ${tookMs} ms`
+    if (outcome !== 'ok' && tookMs < limitMs - 1) run.alarm('liveness:fails-early', detail)
+    if (!isResponsive || history.had(['restart', 'fillDisk'], calledAt - 3 * timeoutMs, endedAt)) continue
+
+    if (tookMs > limitMs + timeoutMs / 10) run.alarm('liveness:answers-late', detail)
+    if (isRefused && history.mostRunning !== maxRunningCalls) run.alarm('liveness:refused-with-room', detail)
   }
 }
 

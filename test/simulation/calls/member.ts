@@ -12,7 +12,7 @@ const DIRECTORY = '/service'
 export const TRIGGER_KEY = 'trigger'
 const BUSY_KEY = 'busy'
 
-type Functions = { book(id: number): Promise<void> }
+type Functions = { book(id: number): Promise<number> }
 
 export class Member {
   readonly number: number
@@ -20,6 +20,7 @@ export class Member {
   /** Undefined until the process has joined. */
   wal: SharedWal<Event, Event, Functions> | undefined
   isLeaving = false
+  isInOnOwner = false
   /** When each running function started. */
   readonly running = new Map<number, number>()
   readonly #history: History
@@ -59,7 +60,7 @@ export class Member {
 
   #serve(owned: Wal<Event>): Functions {
     const history = this.#history
-    const work = this.#workOn(owned)
+    const runWork = this.#checkingRefusals(owned, this.#workOn(owned))
     const ownerSince = clock.now
     const lastIds = new Map<number, number>()
     history.refusalCounts.push(() => owned.stats().refusedCalls!)
@@ -84,15 +85,37 @@ export class Member {
       call.startedAt = clock.now
       lastIds.set(call.caller, id)
       this.running.set(id, clock.now)
+      history.mostRunning = Math.max(history.mostRunning, this.running.size)
       try {
         const hang = steps.find(step => step.do === 'hang' && step.at <= clock.now && clock.now < step.at + step.forMs)
         if (hang !== undefined) await sleep(hang.at + hang.forMs - clock.now)
-        await work(id)
+        await runWork(id)
+        return id
       } finally {
         this.running.delete(id)
       }
     }
     return { book }
+  }
+
+  /** A command is refused only after a third of the timeout, not counting the time for which the disk was full. */
+  #checkingRefusals(owned: Wal<Event>, work: (id: number) => Promise<unknown>): (id: number) => Promise<unknown> {
+    const pauses: { from: number; to: number }[] = []
+    owned.on('pause', () => pauses.at(-1)?.to !== Infinity && pauses.push({ from: clock.now, to: Infinity }))
+    owned.on('resume', () => pauses.length > 0 && (pauses.at(-1)!.to = clock.now))
+
+    return id => {
+      const startedAt = clock.now
+      return work(id).catch(error => {
+        const overlaps = pauses.map(({ from, to }) => Math.max(0, Math.min(to, clock.now) - Math.max(from, startedAt)))
+        const waitedMs = overlaps.reduce((rest, pausedMs) => rest - pausedMs, clock.now - startedAt)
+        // The product samples whether the log is paused.
+        const limitMs = this.#history.plan.timeoutMs / (overlaps.some(Boolean) ? 4 : 3)
+        if (error.code === 'WAL_OVERLOADED' && waitedMs < limitMs)
+          this.#run.alarm('liveness:command-refused-early', `call ${id} after ${waitedMs} ms`)
+        throw error
+      })
+    }
   }
 
   #workOn(owned: Wal<Event>): (id: number) => Promise<unknown> {
@@ -128,6 +151,7 @@ export class Member {
   async #consume(owned: Wal<Event>, signal: AbortSignal): Promise<void> {
     const history = this.#history
     const counts = countsOf(owned)
+    this.isInOnOwner = true
     try {
       await owned.consumer('follow-up', { keyPrefix: TRIGGER_KEY }).run(
         async entries => {
@@ -139,6 +163,10 @@ export class Member {
     } catch (error) {
       if (signal.aborted || this.process.isDead) return
       this.#run.alarm(`liveness:consumer-stopped:${withoutValues(Object(error).message)}`)
+    } finally {
+      // An owner that closes waits for this.
+      await sleep(20)
+      this.isInOnOwner = false
     }
   }
 }

@@ -1,17 +1,25 @@
-import { type Aggregates, aggregates, json, openWal, type Wal, type WalError } from '../../../src/index.js'
+import { json, openWal, type Wal, type WalError } from '../../../src/index.js'
 import { Random } from '../random.js'
 import type { Run, Scenario } from '../run.js'
-import { clock, MINUTE, productTimers, sleep } from '../time.js'
+import { clock, MINUTE, productTimers, SECOND, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'
+import { Checkpoints } from './checkpoints.js'
+import { Commands, type Operation } from './commands.js'
+import { type Event, History } from './history.js'
+import { type FAULTS, ReadModels } from './read-model.js'
 
-/** Each step starts `pauseMs` after the previous one. Commands, and the writes of states, continue in the background. */
+/**
+ * Each step starts `pauseMs` after the previous one. Commands, queries and the writes of states continue in the background.
+ * `count` is the number of entries that `truncateAfter` and `reset` take back, and that `truncateBefore` leaves.
+ */
 export type Step = { pauseMs: number } & (
-  | { do: 'commands'; key: string; count: number; events: number }
+  | { do: 'commands'; key: string; count: number; events: number; beside?: Operation[] }
+  | { do: 'query'; fault?: (typeof FAULTS)[number] | undefined }
   | { do: 'erase'; key: string }
-  | { do: 'truncateAfter'; count: number }
+  | { do: 'truncateAfter' | 'truncateBefore' | 'reset'; count: number }
   | { do: 'fillDisk'; freeBytes: number; forMs: number }
   | { do: 'flipBit'; bytesBeforeEnd: number }
-  | { do: 'crash' | 'kill' | 'restart' | 'deploy' }
+  | { do: 'checkpoint' | 'crash' | 'kill' | 'restart' | 'deploy' }
 )
 
 export interface Plan {
@@ -19,49 +27,52 @@ export interface Plan {
   diskLatencyMs?: number | undefined
   maxCached?: number | undefined
   segmentMaxBytes?: number | undefined
+  /** How long the read model computes for each entry. */
+  applyMs?: number | undefined
   steps: Step[]
 }
 
-/** The first event of a command has an email address that no other has, and the digest that the command saw. */
-type Event = { n: number; email?: string; saw?: number; release?: number }
-type State = { digest: number; email: string }
-
 const LOG = '/log'
 const STATES = `${LOG}/states`
-/** What a command or a maintenance call may reject with in this world. */
-const EXPECTED = ['WAL_NO_SPACE', 'WAL_CLOSED', 'WAL_BACKPRESSURE', 'WAL_TRUNCATED', 'WAL_OUTCOME_UNKNOWN']
+/** No operation takes longer without a full disk, although other commands hang. */
+const MAX_OPERATION_MS = 10 * SECOND
 
 const ignore = () => {}
 /** Without a logger, the log of a crashed process would print warnings. */
 const logger = { debug: ignore, info: ignore, warn: ignore, error: ignore }
-
-const initial = (): State => ({ digest: 0, email: '' })
-
-/** A helper of `evolve` whose result changes with each release. */
-function apply(release: number, state: State, event: Event): State {
-  return { digest: (state.digest * 31 + event.n + release) % 1_000_003, email: event.email ?? state.email }
-}
 
 export class Service {
   readonly #plan: Plan
   readonly #run: Run
   readonly #random: Random
   readonly #disk: Disk
+  readonly #history: History
+  readonly #readModels: ReadModels
+  readonly #checkpoints: Checkpoints
   #wal!: Wal<Event>
-  #customers!: Aggregates<State, Event>
-  #release = 1
-  #commands = 0
-  #folded = 0
+  #commands!: Commands
+  #release = 2
+  /** The operations of this process that have not settled. */
+  #running = new Set<Promise<void>>()
   /** The addresses that compact() has reported as erased. */
   readonly #erased = new Set<string>()
-  /** A truncation may have removed a deletion that was applied, which leaves a key without its first entries. */
+  #hasCompacted = false
   #hasTruncatedErasure = false
+  /** Whether a key may have lost its first entries. */
+  #hasLostHead = false
+  /** When the log has certainly noticed that the disk has space again. */
+  #resumedAt = -Infinity
+  /** When the latest truncation ends or has ended. */
+  #cutUntil = -Infinity
 
   constructor(scenario: Plan & Scenario, run: Run) {
     this.#plan = scenario
     this.#run = run
     this.#random = new Random(scenario.seed)
     this.#disk = new Disk(scenario.seed, scenario.diskLatencyMs ?? 0)
+    this.#history = new History(run)
+    this.#readModels = new ReadModels(run, this.#history, scenario.applyMs ?? 0)
+    this.#checkpoints = new Checkpoints(run, this.#disk)
   }
 
   async run(): Promise<void> {
@@ -69,108 +80,196 @@ export class Service {
     for (const step of this.#plan.steps) {
       await sleep(step.pauseMs)
       this.#run.trace('step', step)
+      // A shorter pause is meant to hit what is running.
+      if (step.pauseMs >= 300 && step.do !== 'commands' && step.do !== 'query') await this.#history.audit(this.#wal)
       await this.#perform(step)
     }
 
-    // Once the world is calm, a restart must be cheap.
     await this.#waitForSpace()
     await sleep(MINUTE)
+    // The first query may find that the model must be rebuilt.
+    for (let i = 0; i < 2; i++) await this.#readModels.query()
+    await this.#readModels.checkPrefix()
+    await this.#commands.loadAll()
+    await this.#commands.checkCache()
+    await this.#history.audit(this.#wal)
+
+    // Once the world is calm, a restart must be cheap. The first one replaces the files that were damaged.
     await this.#restart()
-    await this.#restart()
-    if (this.#folded >= 100) this.#run.alarm('snapshots:not-used', `a load folded ${this.#folded} events`)
+    const folded = await this.#restart()
+    if (folded >= 100) this.#run.alarm('snapshots:not-used', `a load folded ${folded} events`)
     await this.#close()
   }
 
-  async #perform(step: Step): Promise<void> {
-    const wal = this.#wal
-    const { fileSystem } = this.#disk
-    const onError = (error: unknown) => fileSystem.crashed || this.#ignoreExpected(error)
+  async #perform(step: Step): Promise<unknown> {
     switch (step.do) {
-      case 'commands':
-        for (let i = 0; i < step.count; i++) void this.#command(step.key, step.events).catch(onError)
+      case 'commands': {
+        const commands = this.#commands
+        const updates = Array<Operation>(step.count).fill('update')
+        for (const operation of updates)
+          this.#start(operation, () => commands.perform(operation, step.key, step.events))
+        for (const operation of step.beside ?? []) {
+          const delay = this.#random.maybe(0.6, 0, 1, 4)
+          const perform = () => commands.perform(operation, step.key, 1 + this.#random.below(6))
+          this.#start(operation, () => (delay === undefined ? perform() : sleep(delay).then(perform)))
+        }
         return
+      }
+      case 'query':
+        return this.#start('query', () => this.#readModels.query(step.fault))
+      case 'checkpoint':
+        await this.#waitForSpace()
+        return this.#checkpoints.save()
       case 'erase':
-        return this.#erase(step.key).catch(this.#ignoreExpected)
+        return this.#rewrite(() => this.#erase(step.key))
       case 'truncateAfter':
+      case 'truncateBefore':
+      case 'reset':
         // A full disk fails a log that it interrupts in a truncation.
         await this.#waitForSpace()
-        this.#hasTruncatedErasure ||= this.#erased.size > 0
-        return wal.truncateAfter(Math.max(0, wal.committedIndex - step.count)).catch(this.#ignoreExpected)
+        this.#cutUntil = Infinity
+        await this.#rewrite(() => this.#cut(step.do, step.count))
+        this.#cutUntil = clock.now
+        return this.#checkpoints.checkLoad()
       case 'fillDisk':
+        this.#resumedAt = Math.max(this.#resumedAt, clock.now + 2 * step.forMs + SECOND)
         return this.#disk.fill(step.freeBytes, clock.now + step.forMs)
       case 'flipBit':
         for (const path of this.#files(STATES))
-          if (fileSystem.contents(path).length > 0) this.#disk.flipBit({ path, bytesBeforeEnd: step.bytesBeforeEnd })
-        return
+          if (this.#disk.fileSystem.contents(path).length > 0)
+            this.#disk.flipBit({ path, bytesBeforeEnd: step.bytesBeforeEnd })
+        return this.#checkpoints.damageNewest(step.bytesBeforeEnd)
       case 'deploy':
         return this.#restart(this.#release + 1)
       case 'restart':
         return this.#restart()
       default:
-        this.#disk.crash(step.do, this.#random.below(4))
-        this.#checkErased()
-        return this.#open()
+        return this.#crash(step.do)
     }
   }
 
-  readonly #ignoreExpected = (error: unknown): void => {
-    if (!EXPECTED.includes((error as WalError).code)) this.#run.uncaught(error)
+  /** Runs an operation in the background. It must end in time, and may fail only for a cause that the world has given. */
+  #start(name: Operation | 'query', operation: () => Promise<void>): void {
+    const [wal, running, startedAt] = [this.#wal, this.#running, clock.now]
+    const { fileSystem } = this.#disk
+    const settled = operation()
+      .catch(error => fileSystem.crashed || this.#checkCause(error, wal, startedAt))
+      .then(() => {
+        running.delete(settled)
+        const isExcused = name === 'hang' || startedAt < this.#resumedAt || fileSystem.crashed
+        if (clock.now - startedAt > MAX_OPERATION_MS && !isExcused) this.#run.alarm('snapshots:slow-operation', name)
+      })
+    running.add(settled)
   }
 
-  #waitForSpace(): Promise<void> {
-    return sleep(Math.max(0, this.#disk.fullUntil - clock.now) + 1)
+  #checkCause(error: unknown, { status }: Wal<Event>, startedAt: number): void {
+    const isClosing = status === 'closing' || status === 'closed'
+    const hasCause: Record<string, boolean> = {
+      WAL_NO_SPACE: startedAt < this.#resumedAt,
+      WAL_BACKPRESSURE: startedAt <= this.#cutUntil,
+      WAL_CLOSED: isClosing,
+      WAL_TRUNCATED: this.#hasLostHead || this.#hasTruncatedErasure,
+    }
+    if (!hasCause[(error as WalError).code]) this.#run.uncaught(error)
   }
 
-  // ---- The application
+  async #waitForSpace(): Promise<void> {
+    if (clock.now < this.#resumedAt) await sleep(this.#resumedAt - clock.now)
+  }
 
-  async #open(): Promise<void> {
-    const { sync, segmentMaxBytes, maxCached } = this.#plan
+  // ---- Processes
+
+  /** Resolves with the longest fold of a first load. */
+  async #open(): Promise<number> {
+    await this.#openLog()
+    return this.#startApplication()
+  }
+
+  async #openLog(): Promise<void> {
+    const { sync, segmentMaxBytes } = this.#plan
     await this.#waitForSpace()
     const { fileSystem } = this.#disk
     this.#wal = await openWal(LOG, { fileSystem, encoding: json<Event>(), sync, segmentMaxBytes, logger })
+  }
 
-    const release = this.#release
-    const evolve = (state: State, event: Event) => {
-      this.#folded++
-      return apply(release, state, event)
-    }
-    this.#customers = aggregates(this.#wal, { initial, evolve, maxCached, snapshots: `customers-${release}` })
-    await this.#checkStates()
+  async #startApplication(): Promise<number> {
+    this.#running = new Set()
+    this.#commands = new Commands(this.#wal, {
+      run: this.#run,
+      random: this.#random,
+      history: this.#history,
+      release: this.#release,
+      maxCached: this.#plan.maxCached,
+      hasTruncatedErasure: () => this.#hasTruncatedErasure,
+    })
+    this.#readModels.open(this.#wal)
+    this.#checkpoints.open(this.#wal, this.#release)
+
+    await this.#checkpoints.checkLoad()
+    const folded = await this.#commands.loadAll()
+    await this.#history.audit(this.#wal)
+    return folded
   }
 
   async #close(): Promise<void> {
-    await this.#wal.close().catch(this.#ignoreExpected)
+    const startedAt = clock.now
+    await this.#wal.close().catch(error => this.#checkCause(error, this.#wal, startedAt))
     const { operations } = this.#disk
     await sleep(MINUTE)
     const isBusy = this.#disk.operations > operations || productTimers().length > 0
     if (isBusy || this.#disk.fileSystem.openFiles > 0) this.#run.alarm('snapshots:active-after-close')
+    if (this.#running.size > 0) this.#run.alarm('snapshots:never-settles')
   }
 
-  async #restart(release = this.#release): Promise<void> {
+  async #restart(release = this.#release): Promise<number> {
     await this.#close()
     this.#release = release
-    await this.#open()
+    return this.#open()
   }
 
-  #command(key: string, events: number): Promise<unknown> {
-    const email = `<${++this.#commands}@example.com>`
-    const release = this.#release
-    const rest = Array.from({ length: events - 1 }, () => ({ n: this.#random.below(100) }))
-    return this.#customers.update(key, ({ digest }) => [{ n: 0, email, saw: digest, release }, ...rest])
+  async #crash(how: 'crash' | 'kill'): Promise<void> {
+    await this.#history.rewrite(async () => {
+      this.#disk.crash(how, this.#random.below(4))
+      if (how === 'crash') this.#readModels.losePower()
+      this.#checkErased()
+      await this.#openLog()
+      return this.#wal.lastIndex
+    })
+    await this.#startApplication()
+  }
+
+  // ---- Removing entries
+
+  #rewrite(work: () => Promise<void>): Promise<void> {
+    const [wal, startedAt] = [this.#wal, clock.now]
+    return this.#history.rewrite(async () => {
+      await work().catch(error => this.#checkCause(error, wal, startedAt))
+      return wal.lastIndex
+    })
+  }
+
+  async #cut(how: 'truncateAfter' | 'truncateBefore' | 'reset', count: number): Promise<void> {
+    const wal = this.#wal
+    const index = Math.max(wal.firstIndex - 1, wal.committedIndex - count)
+    this.#hasLostHead ||= how === 'truncateBefore'
+    if (how === 'truncateBefore') return wal.truncateBefore(index + 1)
+
+    this.#hasTruncatedErasure ||= this.#hasCompacted && how === 'truncateAfter'
+    await this.#readModels.cutAfter(index, () => (how === 'reset' ? wal.reset(index + 1) : wal.truncateAfter(index)))
+    this.#checkpoints.cutAfter(index)
   }
 
   async #erase(key: string): Promise<void> {
     const wal = this.#wal
-    const deletion = await wal.deleteKey(key, { n: 0 })
+    const deletion = await wal.deleteKey(key, { id: ++this.#history.lastId, n: 0 })
     const entries = await wal.replay({ to: deletion }).toArray()
+    this.#hasCompacted = true
     const { compactedIndex } = await wal.compact()
     if (compactedIndex < deletion) return this.#run.alarm('snapshots:erasure-unfinished')
 
     for (const entry of entries) if (entry.key === key && entry.data.email) this.#erased.add(entry.data.email)
     this.#checkErased()
   }
-
-  // ---- Oracles
 
   #files(directory: string): string[] {
     const { fileSystem } = this.#disk
@@ -189,35 +288,5 @@ export class Service {
       const found = emails.find(email => this.#erased.has(email))
       if (found !== undefined) this.#run.alarm('snapshots:not-erased', `${found} is in ${path}`)
     }
-  }
-
-  /** Compares the loads of a new process, and what every stored command saw, with a replay. Leaves the longest fold. */
-  async #checkStates(): Promise<void> {
-    let longestFold = 0
-    for (const key of await this.#wal.keys().toArray()) {
-      const failure = (error: WalError) => {
-        if (error.code !== 'WAL_TRUNCATED' || !this.#hasTruncatedErasure) throw error
-        return error.code
-      }
-      const expected = await this.#replay(key).catch(failure)
-      this.#folded = 0
-      const found = await this.#customers.load(key).then(({ state }) => state, failure)
-      longestFold = Math.max(longestFold, this.#folded)
-
-      const [a, b] = [found, expected].map(value => JSON.stringify(value))
-      if (a !== b) this.#run.alarm('snapshots:wrong-state', `${key} loads as ${a}, and replays as ${b}`)
-    }
-    this.#folded = longestFold
-  }
-
-  async #replay(key: string): Promise<State> {
-    // The state as each release computes it.
-    let states = Array.from({ length: this.#release + 1 }, initial)
-    for (const { index, data } of await this.#wal.replay({ key }).toArray()) {
-      if (data.release !== undefined && data.saw !== states[data.release]!.digest)
-        this.#run.alarm('snapshots:wrong-state', `the command at ${index} decided on a wrong state`)
-      states = states.map((state, release) => apply(release, state, data))
-    }
-    return states[this.#release]!
   }
 }
