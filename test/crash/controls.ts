@@ -226,8 +226,8 @@ export const CONTROLS: readonly Control[] = [
       },
       {
         file: 'src/segments/recovery/tail.js',
-        from: 'point.offset > claimBound(watermark, linked, older).offset',
-        to: 'claimBound(watermark, linked, older).offset === 0',
+        from: 'point.offset > claimBound(watermark, linked).offset',
+        to: 'claimBound(watermark, linked).offset === 0',
       },
     ],
     args: crash('--policy', 'interval'),
