@@ -3,7 +3,6 @@
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { merge } from 'rxjs'
 import { json, openWal } from 'walrus-wal'
 import { tempDirectory } from './demo.js'
@@ -60,12 +59,11 @@ let isStopping = false
 for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => (isStopping = true))
 
 while (!isStopping && flights.lastIndex < departures.length) {
-  const batch = departures.slice(flights.lastIndex, flights.lastIndex + 70)
+  const batch = departures.slice(flights.lastIndex, flights.lastIndex + 170)
   await flights.appendBatch(batch)
   // The weather lags behind, so the join has to wait for it.
   await weather.appendBatch(reports.slice(weather.lastIndex).filter(({ time }) => time < batch[0]!.departed))
-  process.send?.(flights.lastIndex)
-  await sleep(2)
+  process.send?.(flights.lastIndex) // Lets a test choose when to stop the program.
 }
 
 if (!isStopping) {
@@ -82,4 +80,3 @@ if (!isStopping) {
 
 running.unsubscribe()
 await Promise.all([flights, weather, hundreds, totals, airports, days, joined].map(log => log.close()))
-process.disconnect?.()

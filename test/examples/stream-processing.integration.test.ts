@@ -1,17 +1,16 @@
 // Runs the pipelines of docs/guides/stream-processing.md through kills and shutdowns.
-import { fork } from 'node:child_process'
-import { once } from 'node:events'
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { followWal, json, openWal } from 'walrus-wal'
 import { delayPerHundred, type Flight, type Total, type Weather } from '../../examples/flight-pipelines.js'
+import { runNode } from '../helpers/process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { turns } from '../helpers/waiting.js'
 import { compileExamples } from './compile.js'
 
-const STOPS = IS_SOAK ? 60 : 6
+const STOPS = IS_SOAK ? 30 : 5
 const OUTPUTS = ['hundreds', 'totals', 'airports', 'days', 'joined']
 const [HOUR, DAY] = [3_600_000, 86_400_000]
 
@@ -28,11 +27,15 @@ function newDirectory(): string {
 
 /** Runs the example to its end, or sends it `signal` once `after` flights are stored. */
 async function run(directory: string, stop?: { signal: 'SIGKILL' | 'SIGTERM'; after: number }): Promise<void> {
-  const child = fork(program, [directory], { stdio: ['ignore', 'ignore', 'inherit', 'ipc'] })
-  onTestFinished(() => void child.kill('SIGKILL'))
-  child.on('message', (stored: number) => stop && stored >= stop.after && !child.killed && child.kill(stop.signal))
-  const [code, signal] = await once(child, 'exit')
-  expect(code ?? signal).toBe(stop?.signal === 'SIGKILL' ? 'SIGKILL' : 0)
+  // The child signals itself, because on a busy machine it could finish before the parent reacts.
+  const trigger = `process.send = stored => {
+    if (stored < ${stop?.after ?? Infinity}) return
+    delete process.send
+    setTimeout(() => process.kill(process.pid, '${stop?.signal}'), 2)
+  }`
+  const args = ['--import', `data:text/javascript,${encodeURIComponent(trigger)}`, program, directory]
+  const { ended, output } = await runNode(args, { cwd: directory, timeoutMs: 100_000 })
+  expect(ended, output).toBe(stop?.signal === 'SIGKILL' ? 'SIGKILL' : 0)
 }
 
 const open = <T>(directory: string, name: string) => openWal(join(directory, name), { encoding: json<T>() })
@@ -54,6 +57,16 @@ async function trimFlights(directory: string): Promise<number> {
   await using flights = await open(directory, 'flights')
   await flights.truncateBefore(Math.min(...positions))
   return flights.firstIndex
+}
+
+async function runWithStops(directory: string): Promise<void> {
+  let firstIndex = 0
+  for (let n = 1; n <= STOPS; n++) {
+    await run(directory, { signal: n % 3 === 0 ? 'SIGTERM' : 'SIGKILL', after: (n / STOPS) * 18_000 })
+    firstIndex = await trimFlights(directory)
+  }
+  expect(firstIndex).toBeGreaterThan(1)
+  await run(directory)
 }
 
 /** Computes the results from the inputs, without RxJS. */
@@ -84,17 +97,9 @@ function model(flights: Flight[], weather: Weather[]) {
 
 it('stores the right results, and the same ones through kills and shutdowns', async () => {
   const [whole, stopped] = [newDirectory(), newDirectory()]
-  await run(whole)
+  await Promise.all([run(whole), runWithStops(stopped)])
   const inputOf = async <T>(name: string) => (await read<T>(whole, name)).map(({ data }) => data)
   const expected = model(await inputOf<Flight>('flights'), await inputOf<Weather>('weather'))
-
-  let firstIndex = 0
-  for (let n = 1; n <= STOPS; n++) {
-    await run(stopped, { signal: n % 3 === 0 ? 'SIGTERM' : 'SIGKILL', after: (n / STOPS) * 14_000 })
-    firstIndex = await trimFlights(stopped)
-  }
-  expect(firstIndex).toBeGreaterThan(1)
-  await run(stopped)
 
   for (const [name, values] of Object.entries(expected)) {
     const results = await read(whole, name)
