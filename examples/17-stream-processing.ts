@@ -20,6 +20,8 @@ import {
 } from './flight-pipelines.js'
 import { flights as rows } from './flights.js'
 
+const [directory = tempDirectory(), count = rows.length] = process.argv.slice(2)
+
 // Flights arrive in the order in which they departed, so their scheduled times are out of order.
 const departures = rows
   .map(({ origin, date, delay }): Flight => {
@@ -27,6 +29,7 @@ const departures = rows
     return { origin, scheduled, departed: scheduled + delay * 60_000, delay }
   })
   .sort((a, b) => a.departed - b.departed)
+  .slice(0, Number(count))
 
 // Seattle's hourly climate normals stand in for weather reports. Their year is arbitrary.
 const normals = new URL('../data/seattle-weather-hourly-normals.csv', import.meta.resolve('vega-datasets'))
@@ -36,7 +39,6 @@ const reports = lines.map((line): Weather => {
   return { time: Date.parse(`2001${date!.slice(4)}Z`), celsius: Number(celsius) }
 })
 
-const directory = process.argv[2] ?? tempDirectory()
 const open = <T>(name: string) => openWal(join(directory, name), { encoding: json<T>() })
 const flights = await open<Flight>('flights')
 const weather = await open<Weather>('weather')
@@ -68,13 +70,15 @@ while (!isStopping && flights.lastIndex < departures.length) {
 
 if (!isStopping) {
   await weather.appendBatch(reports.slice(weather.lastIndex))
-  // The flights cover 90 days, and no later flight closes the last one.
-  await Promise.all([hundreds.waitForCommit(200), days.waitForCommit(89)])
+  // A day is closed by a flight that is scheduled two hours after its end.
+  const newest = Math.max(...departures.map(({ scheduled }) => scheduled))
+  await days.waitForCommit(Math.floor((newest - Date.parse('2001-01-01T02:00Z')) / 86_400_000))
+  await hundreds.waitForCommit(Math.floor(departures.length / 100))
   await Promise.all([totals, airports, joined].map(out => out.waitForCommit(departures.length)))
 
   for (const [name, out] of Object.entries({ hundreds, totals, airports, days, joined }))
     console.log(`${name}: ${out.lastIndex} results, ending with`, (await out.get(out.lastIndex)).data)
-  const totalDelay = rows.reduce((sum, { delay }) => sum + delay, 0)
+  const totalDelay = departures.reduce((sum, { delay }) => sum + delay, 0)
   assert.equal((await totals.get(totals.lastIndex)).data.delay, totalDelay)
 }
 

@@ -3,13 +3,21 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { followWal, json, openWal } from 'walrus-wal'
-import { delayPerHundred, type Flight, type Total, type Weather } from '../../examples/flight-pipelines.js'
+import {
+  type DailyDelay,
+  delayPerDay,
+  delayPerHundred,
+  type Flight,
+  type Total,
+  type Weather,
+} from '../../examples/flight-pipelines.js'
 import { runNode } from '../helpers/process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { turns } from '../helpers/waiting.js'
 import { compileExamples } from './compile.js'
 
+const FLIGHTS = IS_SOAK ? 20_000 : 6000
 const STOPS = IS_SOAK ? 30 : 5
 const OUTPUTS = ['hundreds', 'totals', 'airports', 'days', 'joined']
 const [HOUR, DAY] = [3_600_000, 86_400_000]
@@ -33,7 +41,7 @@ async function run(directory: string, stop?: { signal: 'SIGKILL' | 'SIGTERM'; af
     delete process.send
     setTimeout(() => process.kill(process.pid, '${stop?.signal}'), 2)
   }`
-  const args = ['--import', `data:text/javascript,${encodeURIComponent(trigger)}`, program, directory]
+  const args = ['--import', `data:text/javascript,${encodeURIComponent(trigger)}`, program, directory, `${FLIGHTS}`]
   const { ended, output } = await runNode(args, { cwd: directory, timeoutMs: 100_000 })
   expect(ended, output).toBe(stop?.signal === 'SIGKILL' ? 'SIGKILL' : 0)
 }
@@ -62,7 +70,7 @@ async function trimFlights(directory: string): Promise<number> {
 async function runWithStops(directory: string): Promise<void> {
   let firstIndex = 0
   for (let n = 1; n <= STOPS; n++) {
-    await run(directory, { signal: n % 3 === 0 ? 'SIGTERM' : 'SIGKILL', after: (n / STOPS) * 18_000 })
+    await run(directory, { signal: n % 3 === 0 ? 'SIGTERM' : 'SIGKILL', after: (n / STOPS) * FLIGHTS * 0.8 })
     firstIndex = await trimFlights(directory)
   }
   expect(firstIndex).toBeGreaterThan(1)
@@ -82,7 +90,6 @@ function model(flights: Flight[], weather: Weather[]) {
     newest = Math.max(newest, flight.scheduled)
     return !isClosed(dayOf(flight))
   })
-  expect(inTime.length).toBeLessThan(flights.length)
   const closedDays = [...new Set(inTime.map(dayOf))].filter(isClosed)
   return {
     hundreds: Array.from({ length: flights.length / 100 }, (_, n) => total(flights.slice(n * 100, n * 100 + 100))),
@@ -122,4 +129,19 @@ it('stores no partial window if the input closes first', async () => {
   await turns()
   running.unsubscribe()
   expect(out.lastIndex).toBe(1)
+})
+
+it('leaves out a flight whose day is closed, also after a restart', async () => {
+  const directory = newDirectory()
+  await using flights = await open<Flight>(directory, 'flights')
+  await using out = await open<DailyDelay>(directory, 'out')
+  async function runUntil(results: number, hours: number[]) {
+    await flights.appendBatch(hours.map(hour => ({ origin: 'SEA', scheduled: hour * HOUR, departed: 0, delay: hour })))
+    const running = delayPerDay(flights, out).subscribe()
+    await out.waitForCommit(results)
+    running.unsubscribe()
+  }
+  await runUntil(1, [1, 25, 2, 26, 3])
+  await runUntil(2, [4, 50])
+  expect((await out.replay().toArray()).map(({ data }) => data.delay)).toEqual([1 + 2, 25 + 26])
 })
