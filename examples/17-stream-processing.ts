@@ -65,6 +65,9 @@ while (!isStopping && flights.lastIndex < departures.length) {
   await flights.appendBatch(batch)
   // The weather lags behind, so the join has to wait for it.
   await weather.appendBatch(reports.slice(weather.lastIndex).filter(({ time }) => time < batch[0]!.departed))
+  // Real flights would not arrive faster than they are processed.
+  const caughtUp = Math.max(0, flights.lastIndex - 500)
+  await Promise.all([totals, airports, joined].map(out => out.waitForCommit(caughtUp)))
   process.send?.(flights.lastIndex) // Lets a test choose when to stop the program.
 }
 

@@ -73,7 +73,7 @@ async function runWithStops(directory: string): Promise<void> {
     await run(directory, { signal: n % 3 === 0 ? 'SIGTERM' : 'SIGKILL', after: (n / STOPS) * FLIGHTS * 0.8 })
     firstIndex = await trimFlights(directory)
   }
-  expect(firstIndex).toBeGreaterThan(1)
+  expect(firstIndex).toBeGreaterThan(FLIGHTS / 2)
   await run(directory)
 }
 
