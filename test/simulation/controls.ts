@@ -25,7 +25,7 @@ export const CONTROLS: readonly Control[] = [
     from: 'else this.addUnread(task.index)',
     to: '',
     scenario: 'one-key-is-down',
-    alarm: 'safety:out-of-order',
+    alarm: 'safety:',
   },
   {
     name: 'the hint is ignored',
@@ -34,14 +34,6 @@ export const CONTROLS: readonly Control[] = [
     to: 'return false',
     scenario: 'one-key-is-down',
     alarm: 'safety:repeat-after-delivered',
-  },
-  {
-    name: 'a retry sends deleted entries',
-    file: ATTEMPTS,
-    from: "if (entries.length > 0 && entries[0]!.index < firstIndex) return 'removed'",
-    to: '',
-    scenario: 'outage-drops-oldest',
-    alarm: 'safety:deleted-entry-delivered',
   },
   {
     name: 'a retry sends erased entries',
@@ -57,7 +49,7 @@ export const CONTROLS: readonly Control[] = [
     from: 'if (isAtLimit && now - this.#rejectedAt < this.#maxDelayMs) return false',
     to: '',
     scenario: 'sink-refuses-everything',
-    alarm: 'safety:too-many-rejections',
+    alarm: 'safety:dead-letter-without-reason',
   },
   {
     name: 'a rejected chunk is given up whole',
@@ -65,7 +57,7 @@ export const CONTROLS: readonly Control[] = [
     from: 'if (failed.canSplit) return this.#split(failed)',
     to: '',
     scenario: 'sink-refuses-everything',
-    alarm: 'safety:given-up-untried',
+    alarm: 'safety:dead-letter-without-reason',
   },
   {
     name: 'a full log ignores holds',
@@ -73,7 +65,7 @@ export const CONTROLS: readonly Control[] = [
     from: 'neededFrom: dropsOldest ? Infinity : this.#holds.neededFrom',
     to: 'neededFrom: Infinity',
     scenario: 'outage-pauses-log',
-    alarm: 'safety:hold-ignored',
+    alarm: 'retention:hold-ignored',
   },
 
   // ---- liveness
@@ -83,15 +75,7 @@ export const CONTROLS: readonly Control[] = [
     from: '() => this.#wakeLane(lane), delayMs',
     to: '() => {}, delayMs',
     scenario: 'one-key-is-down',
-    alarm: 'liveness:key-waits-beside-free-slot',
-  },
-  {
-    name: 'retries never get smaller',
-    file: 'src/consumers/chunk-limit.ts',
-    from: 'if (halvings < 1 || size <= 1) return undefined',
-    to: 'return undefined',
-    scenario: 'size-limit-behind-rate-limit',
-    alarm: 'liveness:stall',
+    alarm: 'liveness:call-is-missing',
   },
   {
     name: 'drop-oldest respects holds',
@@ -102,14 +86,46 @@ export const CONTROLS: readonly Control[] = [
     alarm: 'liveness:paused-without-holder',
   },
 
-  // ---- work
+  // ---- retries, retention and work
+  {
+    name: 'maxBytes ignores sealed segments',
+    file: 'src/file-log/disk-usage.ts',
+    from: 'this.#sealedSizes().bytes + this.#activeSize(bytes)',
+    to: 'this.#activeSize(bytes)',
+    scenario: 'outage-drops-oldest',
+    alarm: 'retention:exceeds-max-bytes',
+  },
+  {
+    name: 'retention ignores a backup',
+    file: 'src/file-log/retention-policy.ts',
+    from: 'if (segment.lastIndex >= pinnedFrom) break',
+    to: '',
+    scenario: 'backup-holds-a-full-log',
+    alarm: 'retention:deleted-under-backup',
+  },
+  {
+    name: 'wholeBatches splits a batch',
+    file: 'src/consumers/consumer.ts',
+    from: 'options.wholeBatches ? new BatchAligner() : undefined',
+    to: 'undefined',
+    scenario: 'chunk-limits-and-linger',
+    alarm: 'safety:batch-split',
+  },
+  {
+    name: 'a dead-letter function gets only the first entry',
+    file: 'src/consumers/dead-letters.ts',
+    from: 'source)\n    return 1',
+    to: 'source)\n    return entries.length',
+    scenario: 'chunk-limits-and-linger',
+    alarm: 'safety:out-of-order',
+  },
   {
     name: 'Retry-After is ignored',
     file: POLICY,
     from: 'Math.max(this.#backoffMs(earlierFailures + 1), retryAfterMs)',
     to: 'this.#backoffMs(earlierFailures + 1)',
     scenario: 'size-limit-behind-rate-limit',
-    alarm: 'work:retry-after-ignored',
+    alarm: 'retries:retry-after-ignored',
   },
   {
     name: 'a full log drops everything',
@@ -117,7 +133,7 @@ export const CONTROLS: readonly Control[] = [
     from: "shortage === 'disk-full' ? 1 : this.#host.usage.missingBytes(shortage)",
     to: 'Infinity',
     scenario: 'outage-drops-oldest',
-    alarm: 'work:drops-too-much',
+    alarm: 'retention:deleted-early',
   },
   {
     name: 'retention keeps its timer after close()',
@@ -132,8 +148,8 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'health() never sees a stall',
     file: 'src/telemetry/health.ts',
-    from: 'if (stalledMs !== undefined) reasons',
-    to: 'if (false) reasons',
+    from: 'if (stalledMs === undefined) return []',
+    to: 'return []',
     scenario: 'sink-hangs',
     alarm: 'health:passes-while-stuck',
   },
@@ -143,7 +159,7 @@ export const CONTROLS: readonly Control[] = [
     from: 'const LOCKSTEP_JITTER = 0.2',
     to: 'const LOCKSTEP_JITTER = 0',
     scenario: 'dead-key-takes-every-permit',
-    alarm: 'liveness:crawl',
+    alarm: 'retries:no-jitter',
   },
   {
     name: 'deleted entries count as progress',
@@ -152,22 +168,6 @@ export const CONTROLS: readonly Control[] = [
     to: 'return\n',
     scenario: 'backlog-deleted-during-outage',
     alarm: 'health:passes-while-stuck',
-  },
-  {
-    name: 'a retry is never cleared',
-    file: 'src/consumers/delivery-status.ts',
-    from: 'if (retry.report === undefined) return\n',
-    to: 'return\n',
-    scenario: 'one-key-is-down',
-    alarm: 'health:retry-is-stale',
-  },
-  {
-    name: 'health() forgets the rejections',
-    file: POLICY,
-    from: 'if (isAtLimit) state.delivery.rejectsAll(',
-    to: 'if (false) state.delivery.rejectsAll(',
-    scenario: 'sink-refuses-everything',
-    alarm: 'health:passes-while-rejected',
   },
 
   // ---- calls

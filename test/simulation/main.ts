@@ -15,6 +15,7 @@
 // The scenario of each failing seed is written to build/simulation/SEED.json.
 import { readFileSync, writeFileSync } from 'node:fs'
 import { parseArgs } from 'node:util'
+import { countUses, tallies, uses } from './exceptions.js'
 import type { Scenario } from './run.js'
 import { clock, installVirtualTime, MINUTE, real } from './time.js'
 
@@ -69,6 +70,7 @@ for (const [label, scenario] of scenarios()) {
   if (values.trace) console.log(format(scenario))
   const run = await simulate(scenario, { trace: values.trace, stopAt: values.alarm })
   runs++
+  countUses()
   simulatedMs += clock.now
   if (values.fingerprints) console.log(`${label}: fingerprint ${run.fingerprint}`)
 
@@ -88,4 +90,9 @@ const { user, system } = process.cpuUsage()
 const [hours, cpuSeconds] = [simulatedMs / (60 * MINUTE), (user + system) / 1e6].map(value => value.toFixed(1))
 const source = files.length > 0 ? '' : ` from seed ${firstSeed}`
 console.log(`${runs} runs${source}, ${failures} with alarms: ${hours} simulated hours in ${cpuSeconds} s of CPU`)
+if (runs > 1) {
+  const list = [...uses].sort(([, a], [, b]) => b - a).map(([name, count]) => `${name} ${count}`)
+  console.log(`Runs in which each exception excused something: ${list.join(', ')}`)
+  for (const [name, count] of tallies) console.log(`${name}: ${count}`)
+}
 process.exitCode = failures === 0 ? 0 : 1

@@ -7,6 +7,8 @@ import { generate } from './generate.js'
 import { watchErrors } from './oracles/errors.js'
 import { watchHealth } from './oracles/health.js'
 import { watchLiveness } from './oracles/liveness.js'
+import { watchRetention } from './oracles/retention.js'
+import { watchRetries } from './oracles/retries.js'
 import { watchSafety } from './oracles/safety.js'
 import { watchWork } from './oracles/work.js'
 import { SAMPLE_INTERVAL_MS, takeSample } from './sample.js'
@@ -17,6 +19,8 @@ import { stepsOf } from './steps.js'
 /** How long the simulator waits for progress before it lets the oracles judge. */
 const PATIENCE_MS = 10 * MINUTE
 
+const ORACLES = [watchSafety, watchRetries, watchRetention, watchLiveness, watchWork, watchHealth, watchErrors]
+
 export const delivery: Application<Plan> = {
   weight: 10,
   generate,
@@ -25,7 +29,7 @@ export const delivery: Application<Plan> = {
 
   async run(scenario, run) {
     const service = new Service(scenario, run)
-    for (const watch of [watchSafety, watchLiveness, watchWork, watchHealth, watchErrors]) watch(service)
+    for (const watch of ORACLES) watch(service)
     serveHttp(request => service.consumer(request.options.path!.slice(1)).serve(request))
 
     await service.start()
@@ -45,7 +49,7 @@ function startSampling(service: Service): void {
   if (!service.isUp) return
   const health = service.health()
   service.run.trace('health:', health.ok ? 'ok' : health.reasons)
-  for (const consumer of service.consumers) consumer.emit('sample', takeSample(service, consumer, health))
+  for (const consumer of service.consumers) consumer.emit('sample', takeSample(consumer, health))
   service.emit('sample', health)
 }
 
@@ -65,7 +69,10 @@ async function catchUp(service: Service): Promise<void> {
   const { healsAt } = service.plan
   await waitUntil(() => service.wal.status !== 'paused', healsAt)
   for (const consumer of service.consumers) {
-    const isWorking = () => consumer.ledger.heads().length > 0 && since(consumer.progressAt, healsAt) < PATIENCE_MS
+    let endedAt = healsAt
+    consumer.on('giveUp', () => (endedAt = clock.now))
+    consumer.on('reply', (_call, { status }) => status === 200 && (endedAt = clock.now))
+    const isWorking = () => consumer.ledger.heads().length > 0 && since(endedAt) < PATIENCE_MS
     while (isWorking()) await sleep(SAMPLE_INTERVAL_MS)
   }
   // The last checkpoints are stored, and retention frees their space.
@@ -78,7 +85,7 @@ async function comeToRest(service: Service): Promise<void> {
   // Of three consecutive ids with this key, one passes every filter.
   for (let count = 0; count < 3; count++) {
     const message = model.create('k1', 0)
-    const result = await service.attempt('append', () => service.wal.append(message.data, { key: message.key }))
+    const result = await service.attempt('append', () => service.wal.append(message.data, message.options))
     if (result === undefined) return service.run.alarm('liveness:append-fails-after-healing')
     model.confirm(message, result.value)
     await sleep(SAMPLE_INTERVAL_MS)

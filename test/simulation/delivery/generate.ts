@@ -3,18 +3,28 @@
 import type { Random } from '../random.js'
 import { MINUTE, SECOND } from '../time.js'
 import type { SinkFault } from '../world/sink.js'
+import { NO_SPACE } from './policy.js'
 import type { Actions, ConsumerPlan, Plan, Step } from './scenario.js'
 
 /**
  * - `overflow`: a small log, large entries and a slow sink.
  * - `traits`: an outage of a sink with lasting limits.
+ * - `failures`: a sink that fails in several ways, and little else.
  * - `erasure`: deletions and compaction while a sink fails.
  * - `disk`: a full or damaged disk.
  * - `crowd`: more failing keys than a run keeps track of.
  */
-type Theme = 'none' | 'overflow' | 'traits' | 'erasure' | 'disk' | 'crowd'
+type Theme = 'none' | 'overflow' | 'traits' | 'failures' | 'erasure' | 'disk' | 'crowd'
 type Operation = Exclude<keyof Actions, 'write' | 'sinkFault'>
 
+const POLICIES = ['default', 'default', 'dead-letter', 'skip', 'stop'] as const
+const DEAD_LETTERS = ['function', 'function', 'log', 'small-log', 'lazy-log'] as const
+const REPORT_FAULTS: SinkFault[] = [
+  { kind: 'down' },
+  { kind: 'down', status: NO_SPACE },
+  { kind: 'hang' },
+  { kind: 'store-then-fail', probability: 0.3 },
+]
 const KIB = 1024
 const DAY = 24 * 60 * MINUTE
 
@@ -34,10 +44,11 @@ class Generator {
     this.#random = random
     // A crowd costs as much as ten other runs.
     this.#theme =
-      random.maybe(0.02, 'crowd') ?? random.pick('none', 'overflow', 'overflow', 'traits', 'traits', 'erasure', 'disk')
+      random.maybe(0.005, 'crowd') ??
+      random.pick('none', 'overflow', 'overflow', 'traits', 'failures', 'failures', 'erasure', 'disk')
     this.#density = random.pick(0.2, 0.35, 0.5)
-    this.#healsAt = (this.#forTheme({ traits: 15, crowd: 5 }) ?? random.pick(5, 10, 20)) * MINUTE
-    this.#keys = this.#forTheme({ crowd: 5000 }) ?? random.pick(this.#theme === 'erasure' ? 2 : 0, 1, 3, 3, 8, 8, 40)
+    this.#healsAt = (this.#forTheme({ traits: 8, crowd: 3 }) ?? random.pick(3, 5, 10)) * MINUTE
+    this.#keys = this.#forTheme({ crowd: 5000 }) ?? random.pick(this.#theme === 'erasure' ? 2 : 0, 1, 3, 3, 8, 8, 20)
   }
 
   plan(): Plan {
@@ -47,8 +58,9 @@ class Generator {
     if (wal.retention?.maxBytes !== undefined && wal.retention.whenFull !== 'drop-oldest')
       for (const consumer of consumers) consumer.appends = undefined
 
+    const needsBatches = consumers.some(({ options }) => options.wholeBatches)
     const anyConsumer = () => random.pick(...consumers).name
-    const steps = [...this.#writes(), ...this.#sinkFaults(anyConsumer)]
+    const steps = [...this.#writes(needsBatches), ...this.#sinkFaults(anyConsumer)]
     for (const name of this.#operations()) {
       // Races need two steps at almost the same time.
       const at = random.chance(0.4) ? random.pick(...steps).at + random.pick(1, 30, 2000) : this.#anyTime()
@@ -64,33 +76,39 @@ class Generator {
     const isCrowd = this.#theme === 'crowd'
     const isSequential = !isCrowd && random.chance(0.45)
     const isOnFollower = random.maybe(position === 0 ? 0.02 : 0.4, true)
-    const persistent = ['retry', 'by-status', 'http'] as const
-    const impatient = ['three-attempts', 'dead-letter', 'skip', 'stop'] as const
+    const persistent = ['retry', 'by-status', 'http', 'webhooks'] as const
+    const isPersistent = this.#theme === 'traits' || isCrowd
+    const policy = random.pick(...persistent, ...(isPersistent ? [] : POLICIES))
+    const deadLetter = random.maybe(policy === 'dead-letter' ? 1 : isCrowd ? 0 : 0.6, ...DEAD_LETTERS)
+    const retry = {
+      attempts: random.maybe(isPersistent ? 0 : 0.3, 1, 3, 4),
+      // biome-ignore lint/suspicious/noThenProperty: the name of the option
+      then: random.maybe(isPersistent ? 0 : 0.3, 'skip', 'stop', deadLetter && 'dead-letter'),
+      minDelayMs: random.maybe(0.3, SECOND, 5 * SECOND),
+      maxDelayMs: random.maybe(0.6, 5 * SECOND, 30 * SECOND, MINUTE),
+      jitter: random.maybe(0.2, true, 0.5, false),
+    }
     return {
       name: `c${position}`,
-      policy:
-        this.#theme === 'traits' || isCrowd
-          ? random.pick(...persistent)
-          : random.pick(...persistent, ...persistent, ...impatient, 'webhooks'),
+      policy,
       sinkLatencyMs: random.pick(1, 20, 200),
       options: {
         concurrency: isSequential ? undefined : random.pick(1, 2, 4, 16),
         lingerMs: isSequential ? random.maybe(0.4, 200, 5 * SECOND, 90 * SECOND) : undefined,
         wholeBatches: isSequential ? random.maybe(0.3, true) : undefined,
-        chunkMaxEntries: random.maybe(0.4, 1, 8, 100),
-        chunkMaxBytes: random.maybe(0.15, 2000, 1024 * KIB),
+        chunkMaxEntries: random.maybe(0.4, 1, 3, 8, 100),
+        chunkMaxBytes: random.maybe(0.15, 2000, 10_000, 1024 * KIB),
         handlerTimeoutMs: random.maybe(0.6, 2 * SECOND, 30 * SECOND),
-        maxAgeMs: random.maybe(0.2, 25 * SECOND, 4 * MINUTE),
+        maxAgeMs: random.maybe(0.25, 25 * SECOND, 2 * MINUTE),
+        maxRejectionsInRow: random.maybe(0.3, 2, 1000),
       },
-      retry: isCrowd
-        ? { minDelayMs: MINUTE, maxDelayMs: 2 * MINUTE }
-        : { maxDelayMs: random.maybe(0.4, 2 * SECOND, MINUTE, 2 * MINUTE), jitter: random.maybe(0.2, true) },
+      retry: isCrowd ? { minDelayMs: MINUTE, maxDelayMs: 2 * MINUTE } : random.maybe(0.75, retry),
       agent: random.maybe(0.3, 'fixed', 'function'),
       checkpointIntervalMs: random.maybe(0.2, 1, 5 * SECOND, 2 * MINUTE),
+      stallTimeoutMs: random.maybe(0.4, 20 * SECOND, 2 * MINUTE),
       filter: random.maybe(isCrowd ? 0 : 0.35, 'prefix', 'data', 'metadata'),
-      onLost: random.maybe(0.85, 'log', 'log', 'sink'),
-      deadLetter: random.maybe(0.4, 'log', 'small-log'),
-      isStepwise: random.maybe(0.15, true),
+      hasOnLost: random.maybe(0.85, true),
+      deadLetter,
       appends: random.maybe(isOnFollower ? 0 : 0.2, true),
       isOnFollower,
     }
@@ -101,14 +119,14 @@ class Generator {
     const isOverflow = this.#theme === 'overflow'
     const hasFollower = consumers.some(consumer => consumer.isOnFollower)
     const limits = {
-      maxBytes: random.maybe(isOverflow ? 1 : 0.5, 64 * KIB, 128 * KIB, (isOverflow ? 256 : 512) * KIB),
+      maxBytes: random.maybe(isOverflow ? 1 : 0.25, 256 * KIB, 256 * KIB, 384 * KIB),
       maxSegments: random.maybe(0.15, 2, 5),
-      maxAgeMs: random.maybe(0.2, MINUTE, 10 * MINUTE),
+      maxAgeMs: random.maybe(0.2, MINUTE, 3 * MINUTE),
       deleteConsumed: random.maybe(hasFollower ? 0 : 0.15, true),
     }
     const retention = {
       ...limits,
-      whenFull: random.maybe(isOverflow ? 0.7 : 0.5, 'drop-oldest'),
+      whenFull: random.maybe(isOverflow ? 0.6 : 0.5, 'drop-oldest'),
       holdForConsumers: limits.deleteConsumed
         ? consumers.map(({ name }) => name)
         : random.maybe(0.25, false, consumers[0]!.isOnFollower ? false : ['c0']),
@@ -124,28 +142,32 @@ class Generator {
     }
   }
 
-  #writes(): Step[] {
+  #writes(needsBatches: boolean): Step[] {
     const random = this.#random
     const keys = this.#keys
     if (this.#theme === 'crowd')
-      return [{ at: 0, do: 'write', via: 'batch', count: 450, everyMs: 100, bytes: 20, keys, seed: random.below(1e6) }]
+      return [{ at: 0, do: 'write', via: 'batch', count: 330, everyMs: 100, bytes: 20, keys, seed: random.below(1e6) }]
 
     const methods = ['append' as const, ...random.some(this.#density, 'batch', 'producer', 'command', 'stream')]
     const hasDeletions = this.#theme === 'erasure' || random.chance(this.#density)
-    return Array.from({ length: random.pick(1, 2, 3) }, (_, position) => {
+    return Array.from({ length: random.pick(1, 2, 2) }, (_, position) => {
       const isSteady = position === 0 && (this.#theme === 'traits' || random.chance(0.6))
-      const count = isSteady ? random.pick(60, 100, 200) : random.pick(3, 20, 60, 150)
+      const via = needsBatches && position === 0 ? 'batch' : random.pick(...methods)
+      const count = isSteady ? random.pick(40, 60, 100) : random.pick(3, 20, 20, 60)
       return {
         at: isSteady || random.chance(0.3) ? 0 : this.#anyTime(),
         do: 'write',
-        via: random.pick(...methods),
-        count,
-        everyMs: isSteady ? this.#healsAt / count : random.pick(0, 0, 10, SECOND, 10 * SECOND),
-        bytes: this.#theme === 'overflow' ? random.pick(1000, 3000) : random.pick(20, 20, 400, 400, 3000),
+        via,
+        count: via === 'batch' ? Math.ceil(count / 2) : count,
+        everyMs: isSteady
+          ? ((via === 'batch' ? 2 : 1) * this.#healsAt) / count
+          : random.pick(0, 0, 10, SECOND, 10 * SECOND),
+        bytes: this.#theme === 'overflow' ? random.pick(5000, 10_000) : random.pick(20, 20, 400, 400, 3000),
         keys,
         seed: random.below(1e6),
         key: this.#maybeKey(isSteady ? 0 : 0.5),
         deletes: random.maybe(hasDeletions ? 0.8 : 0, 0.03, 0.3),
+        backdatesMs: random.maybe(0.15, 20 * SECOND, 5 * MINUTE),
         thinkMs: random.maybe(0.3, 10, 300),
       }
     })
@@ -160,31 +182,43 @@ class Generator {
     if (this.#theme === 'crowd') return [step(this.#fault('down', 0.3), 0, this.#healsAt)]
     if (this.#theme === 'traits') {
       const traits = [random.pick('rate', 'size', 'age', 'slow'), ...random.some(this.#density, 'rate', 'size')]
-      const outage = step(this.#fault(random.pick('down', 'hang'), 0.2), 20 * SECOND, random.pick(1, 7) * MINUTE)
+      const outage = step(this.#fault(random.pick('down', 'hang'), 0.2), 20 * SECOND, random.pick(1, 4) * MINUTE)
       return [...traits.map(kind => step(this.#fault(kind, 0.2), 0, this.#healsAt)), outage]
     }
 
-    const any = ['down', 'down', 'hang', 'slow', 'rate', 'size', 'age', 'poison', 'refuse', 'flaky'] as const
-    const themed = this.#forTheme<SinkFault['kind'][]>({ overflow: ['down', 'slow', 'slow'], erasure: ['down'] }) ?? []
-    return [...random.some(0.6 * this.#density, ...any), ...random.some(0.7, ...themed)].map(kind =>
-      step(this.#fault(kind, 0.65), random.chance(0.4) ? 0 : this.#anyTime(), this.#anyDuration()),
+    const failures = ['down', 'hang', 'rate', 'size', 'poison', 'refuse', 'flaky', 'store-then-fail'] as const
+    const any = [...failures, 'down', 'slow', 'age'] as const
+    const themed = this.#forTheme<SinkFault['kind'][]>({
+      overflow: ['down', 'down', 'slow'],
+      erasure: ['down'],
+      failures: ['down', random.pick('poison', 'refuse'), random.pick(...failures)],
+    })
+    return [...random.some(0.4 * this.#density, ...any), ...random.some(0.7, ...(themed ?? []))].map(kind =>
+      step(this.#fault(kind, 0.45), random.chance(0.4) ? 0 : this.#anyTime(), this.#anyDuration()),
     )
   }
 
   #fault(kind: SinkFault['kind'], keyProbability: number): SinkFault {
     const random = this.#random
     const keyPrefix = this.#maybeKey(keyProbability)
+    const outage = random.maybe(0.6, 301, 401, 403, 404, 408, 409, 500, 502)
+    const refusal = random.maybe(0.6, 413, 422)
     switch (kind) {
+      case 'down':
+        return { kind, keyPrefix, status: outage, retryAfterMs: random.maybe(0.2, 3 * SECOND, 45 * SECOND) }
+      case 'refuse':
+        return { kind, keyPrefix, status: refusal }
       case 'slow':
         return { kind, keyPrefix, msPerEntry: random.pick(100, 1500, 10 * SECOND) }
       case 'flaky':
-        return { kind, keyPrefix, probability: random.pick(0.05, 0.3) }
+      case 'store-then-fail':
+        return { kind, keyPrefix, status: outage, probability: random.pick(0.05, 0.3) }
       case 'poison':
-        return { kind, keyPrefix, every: random.pick(7, 97) }
+        return { kind, keyPrefix, status: refusal, every: random.pick(7, 97) }
       case 'age':
-        return { kind, keyPrefix, olderThanMs: random.pick(30 * SECOND, 5 * MINUTE) }
+        return { kind, keyPrefix, olderThanMs: random.pick(30 * SECOND, 150 * SECOND) }
       case 'size':
-        return { kind, maxEntries: random.pick(1, 5, 30), status: random.pick(413, 500) }
+        return { kind, maxEntries: random.pick(1, 5, 30), status: random.pick(413, 413, 500) }
       case 'rate': {
         const intervalMs = random.pick(500, 2 * SECOND, 20 * SECOND)
         return { kind, keyPrefix, intervalMs, sendsRetryAfter: random.maybe(0.6, true) }
@@ -198,16 +232,17 @@ class Generator {
     const any: Operation[] = [
       ...(['restart', 'restart', 'powerLoss', 'kill', 'pauseConsumer', 'pauseConsumer', 'seek', 'seek'] as const),
       ...(['waitForProcessed', 'rotate', 'compact', 'compact', 'truncateBefore', 'truncateAfter'] as const),
-      ...(['trimDeleted', 'backup', 'restore', 'copy', 'clockStep'] as const),
+      ...(['trimDeleted', 'backup', 'restore', 'copy', 'clockStep', 'reset', 'reportFault'] as const),
       ...(['diskFull', 'badSector', 'flipBit', 'badDecoder'] as const),
     ]
     const themed = this.#forTheme<Operation[]>({
-      overflow: ['restart'],
+      overflow: [this.#random.pick('restart', 'kill'), this.#random.pick('backup', 'reportFault')],
+      failures: [this.#random.pick('restart', 'kill', 'powerLoss'), this.#random.pick('seek', 'reportFault')],
       erasure: ['compact', 'compact', 'restart', 'trimDeleted'],
       disk: ['diskFull', 'diskFull', 'restart', 'backup', 'compact', this.#random.pick('badSector', 'flipBit')],
       crowd: ['restart'],
     })
-    const probability = this.#density * (this.#forTheme({ traits: 0.1, crowd: 0.2 }) ?? 0.6)
+    const probability = this.#density * (this.#forTheme({ traits: 0.1, failures: 0.1, crowd: 0.2 }) ?? 0.5)
     return [...this.#random.some(0.7, ...(themed ?? [])), ...this.#random.some(probability, ...any)]
   }
 
@@ -216,6 +251,7 @@ class Generator {
     const fraction = random.below(100) / 100
     const forMs = this.#anyDuration()
     const byName: Partial<Actions> = {
+      reportFault: { consumer, fault: random.pick(...REPORT_FAULTS), forMs },
       restart: { drains: random.maybe(0.5, true) },
       powerLoss: { seed: random.below(100) },
       kill: { seed: random.below(100) },
@@ -225,6 +261,8 @@ class Generator {
       compact: { ignoresHolds: random.maybe(0.4, true) },
       truncateBefore: { fraction },
       truncateAfter: { count: random.below(40) },
+      reset: { gap: random.maybe(0.6, 0, 50) },
+      backup: { stallsMs: random.maybe(0.7, 100 * SECOND) },
       clockStep: { byMs: random.pick(-DAY, DAY) },
       diskFull: { freeBytes: random.pick(0, 20_000), forMs },
       badSector: { fraction, forMs },

@@ -1,8 +1,9 @@
 // What the log should contain, and what each consumer still owes its sink.
-import type { ExceptionName } from '../exceptions.js'
+import { allows, type ExceptionName } from '../exceptions.js'
 import { Random } from '../random.js'
 import { clock } from '../time.js'
 import type { Item } from '../world/sink.js'
+import type { Loss } from './consumer.js'
 
 export interface Payload {
   id: number
@@ -12,8 +13,9 @@ export interface Payload {
 /** An entry that the application has tried to append. */
 export interface Message extends Item {
   readonly data: Payload
-  /** The wall clock at `createdAt`. */
-  readonly timestamp: number
+  readonly options: { key: string | undefined; timestamp: number; headers: { trace: string } | undefined }
+  /** The messages that were appended atomically with it, including itself. */
+  batch: readonly Message[]
   deletes?: 'key' | 'earlier' | undefined
   /** Set once the log has shown that it has the entry. */
   index?: number
@@ -21,17 +23,23 @@ export interface Message extends Item {
   storedAt?: number
   /** When `truncateAfter()`, a crash or a restore removed it. */
   truncatedAt?: number
+  /** Set once a compaction has begun that can erase it. */
+  mayBeErased?: boolean
   erasedAt?: number | undefined
   /** Set if a handler has appended it, or has appended its follow-up. */
   needsNoFollowUp?: boolean
 }
 
-export type Outcome = 'delivered' | 'skip' | 'deadLetter' | 'lost'
+/** `'passed'` means by `seek()`. */
+type Outcome = 'delivered' | 'skip' | 'dead-letter' | 'lost' | 'passed'
+
+/** Messages that must be delivered in order: a key, the id of a message without one, or -1 for all. */
+export type Lane = string | number
 
 /** Text that does not compress well. */
 const NOISE = (() => {
   const random = new Random(0)
-  return Buffer.from(Array.from({ length: 6000 }, () => random.below(256))).toString('base64')
+  return Buffer.from(Array.from({ length: 12_000 }, () => random.below(256))).toString('base64')
 })()
 const ENTRY_OVERHEAD_BYTES = 60
 
@@ -43,11 +51,13 @@ export class LogModel {
   bytes = 0
   #awaited: { index: number; use(message: Message): void }[] = []
 
-  create(key: string | undefined, bytes: number): Message {
+  create(key: string | undefined, bytes: number, ageMs = 0): Message {
     const id = this.messages.length
     const start = (id * 131) % 4000
     const data = { id, filler: NOISE.slice(start, start + bytes) }
-    const message = { id, key, data, createdAt: clock.now, timestamp: Date.now() }
+    const options = { key, timestamp: Date.now() - ageMs, headers: id % 2 ? { trace: `t${id}` } : undefined }
+    const message: Message = { id, key, data, options, batch: [], createdAt: clock.now }
+    message.batch = [message]
     this.messages.push(message)
     this.bytes += bytes + ENTRY_OVERHEAD_BYTES
     return message
@@ -77,8 +87,8 @@ export class LogModel {
       message.truncatedAt = clock.now
       this.byIndex.delete(message.index!)
     }
-    for (const { lostRanges } of this.ledgers)
-      for (const range of lostRanges) range.last = Math.min(range.last, lastIndex)
+    for (const { losses } of this.ledgers)
+      for (const loss of losses) loss.lastIndex = Math.min(loss.lastIndex, lastIndex)
   }
 
   /** In log order. Both ends are included. */
@@ -101,75 +111,121 @@ export class LogModel {
   }
 }
 
+interface Settlement {
+  outcome: Outcome
+  at: number
+  /** Why the message may come again. */
+  mayRepeat?: ExceptionName | 'seek'
+  /** Set if a `seek()` has asked for it again. */
+  mustRepeat?: boolean
+}
+
 /** What one consumer owes. Its messages wait in lanes, each of which must be delivered in order. */
 export class Ledger {
-  readonly lostRanges: { first: number; last: number }[] = []
-  /** Advances whenever the documentation allows entries to be delivered again. */
-  epoch = 0
+  readonly losses: Loss[] = []
   readonly wants: (message: Message) => boolean
   readonly #isConcurrent: boolean
-  readonly #lanes = new Map<unknown, Message[]>()
-  readonly #outcomes = new Map<Message, { outcome: Outcome; epoch: number }>()
-  readonly #waived = new Set<Message>()
+  readonly #queues = new Map<Lane, Message[]>()
+  readonly #settled = new Map<Message, Settlement>()
+  readonly #erasable = new Set<Message>()
 
   constructor(wants: (message: Message) => boolean, isConcurrent: boolean) {
     this.wants = wants
     this.#isConcurrent = isConcurrent
   }
 
+  laneOf(message: Message | undefined): Lane {
+    return this.#isConcurrent && message ? (message.key ?? message.id) : -1
+  }
+
   add(message: Message): void {
-    const index = message.index!
-    if (!this.wants(message) || this.lostRanges.some(({ first, last }) => first <= index && index <= last)) return
-    const lane = this.laneOf(message)
-    lane.splice(lane.findLastIndex(other => other.index! <= index) + 1, 0, message)
-    this.#lanes.set(this.#laneKey(message), lane)
+    // A message can be deleted and reported before its append has resolved.
+    if (!this.wants(message) || this.losses.some(loss => isIn(loss, message))) return
+    const queue = this.queueOf(this.laneOf(message))
+    const position = queue.findLastIndex(other => other.index! <= message.index!)
+    if (queue[position] !== message) queue.splice(position + 1, 0, message)
+    this.#queues.set(this.laneOf(message), queue)
   }
 
   /** Starts with the first message of the lane that is still owed. */
-  laneOf(message: Message): Message[] {
-    return this.#trim(this.#lanes.get(this.#laneKey(message)) ?? [])
+  queueOf(lane: Lane): Message[] {
+    const queue = this.#queues.get(lane) ?? []
+    while (queue.length > 0 && !this.owes(queue[0]!)) queue.shift()
+    return queue
   }
 
   /** The first owed message of each lane, in log order. */
   heads(): Message[] {
     const heads: Message[] = []
-    for (const [key, lane] of this.#lanes) {
-      if (this.#trim(lane).length === 0) this.#lanes.delete(key)
-      else heads.push(lane[0]!)
+    for (const lane of this.#queues.keys()) {
+      const [head] = this.queueOf(lane)
+      if (head === undefined) this.#queues.delete(lane)
+      else heads.push(head)
     }
     return heads.sort((a, b) => a.index! - b.index!)
   }
 
   owes(message: Message): boolean {
-    const isSettled = message.truncatedAt !== undefined || this.#outcomes.has(message) || this.#waived.has(message)
-    return !isSettled && this.wants(message)
+    if (message.truncatedAt !== undefined || this.#erasable.has(message) || !this.wants(message)) return false
+    const settlement = this.#settled.get(message)
+    return settlement === undefined || (settlement.mustRepeat === true && !message.mayBeErased)
   }
 
-  /** What has happened to the message since repeats were last allowed. */
-  outcomeOf(message: Message, epoch = this.epoch): Outcome | undefined {
-    const known = this.#outcomes.get(message)
-    return known?.epoch === epoch ? known.outcome : undefined
+  settledAt(message: Message): number {
+    return this.#settled.get(message)?.at ?? -Infinity
   }
 
-  settle(message: Message, outcome: Outcome, epoch = this.epoch): void {
-    if (outcome !== 'lost' || !this.#outcomes.has(message)) this.#outcomes.set(message, { outcome, epoch })
+  /** What has happened to the message, unless it may come again. */
+  finalOutcomeOf(message: Message): Outcome | undefined {
+    const { outcome, mayRepeat } = this.#settled.get(message) ?? {}
+    return mayRepeat === 'seek' || (mayRepeat && allows(mayRepeat, true)) ? undefined : outcome
   }
 
-  /** The consumer may deliver these messages, but does not have to. */
-  waive(_because: ExceptionName, messages: readonly Message[]): void {
-    for (const message of messages) this.#waived.add(message)
+  get hasMissedErasedEntry(): boolean {
+    return [...this.#erasable].some(message => this.wants(message) && !this.#settled.has(message))
   }
 
-  allowRepeats(_because: ExceptionName): void {
-    this.epoch++
+  settle(message: Message, outcome: Outcome): void {
+    this.#settled.set(message, { outcome, at: clock.now })
   }
 
-  #laneKey({ key, id }: Message): unknown {
-    return this.#isConcurrent ? (key ?? id) : undefined
+  /** The dead letter of this message has not survived a power loss. */
+  unsettle(message: Message): void {
+    if (this.#settled.get(message)?.outcome === 'dead-letter' && this.#settled.delete(message)) this.add(message)
   }
 
-  #trim(lane: Message[]): Message[] {
-    while (lane.length > 0 && !this.owes(lane[0]!)) lane.shift()
-    return lane
+  lose(loss: Loss, messages: readonly Message[]): void {
+    this.losses.push({ ...loss })
+    for (const message of messages) if (isIn(loss, message) && this.owes(message)) this.settle(message, 'lost')
   }
+
+  seek(index: number, messages: readonly Message[]): void {
+    for (const message of messages) {
+      const settlement = this.#settled.get(message)
+      if (message.index! < index) {
+        if (settlement === undefined || settlement.mustRepeat) this.settle(message, 'passed')
+      } else if (settlement !== undefined) {
+        Object.assign(settlement, { mayRepeat: 'seek', mustRepeat: true })
+        this.add(message)
+      }
+    }
+  }
+
+  /** A compaction does not wait for this consumer, which may get these messages or not. */
+  mayMiss(messages: readonly Message[]): void {
+    for (const message of messages) this.#erasable.add(message)
+  }
+
+  /** Whatever can lose a checkpoint can also undo a `seek()`. */
+  allowRepeats(because: ExceptionName, applies: (message: Message, settledAt: number) => boolean): void {
+    const undoesSeek = ['crash', 'restore', 'failedCheckpoint'].includes(because)
+    for (const [message, settlement] of this.#settled) {
+      if (applies(message, settlement.at)) settlement.mayRepeat ??= because
+      if (undoesSeek) settlement.mustRepeat = false
+    }
+  }
+}
+
+function isIn({ firstIndex, lastIndex, key }: Loss, message: Message): boolean {
+  return firstIndex <= message.index! && message.index! <= lastIndex && (key === undefined || key === message.key)
 }

@@ -1,4 +1,4 @@
-import type { WalOptions } from '../../../src/index.js'
+import type { RunDecision, RunOptions, WalOptions } from '../../../src/index.js'
 import type { SinkFault } from '../world/sink.js'
 
 /** A service that appends to a log, and whose consumers deliver the entries to sinks. */
@@ -14,32 +14,32 @@ export interface Plan {
 export interface ConsumerPlan {
   name: string
   /**
-   * `'by-status'` is the `onError` function of the consumers guide. `'http'` is `forwardToHttp()` with a fixed URL, and
-   * `'webhooks'` with a `url` function.
+   * The option `onError`, which `'default'` leaves out. `'by-status'` is a function. `'http'` is `forwardToHttp()` with a
+   * fixed URL, and `'webhooks'` with a `url` function.
    */
-  policy: 'retry' | 'three-attempts' | 'dead-letter' | 'skip' | 'stop' | 'by-status' | 'http' | 'webhooks'
+  policy: RunDecision | 'default' | 'by-status' | 'http' | 'webhooks'
   sinkLatencyMs: number
   /** Passed to `run()` as they are. */
-  options: {
-    concurrency?: number | undefined
-    lingerMs?: number | undefined
-    wholeBatches?: boolean | undefined
-    chunkMaxEntries?: number | undefined
-    chunkMaxBytes?: number | undefined
-    handlerTimeoutMs?: number | undefined
-    maxAgeMs?: number | undefined
-  }
-  retry?: { minDelayMs?: number | undefined; maxDelayMs?: number | undefined; jitter?: boolean | undefined }
+  options: Pick<
+    RunOptions<unknown>,
+    | 'concurrency'
+    | 'lingerMs'
+    | 'wholeBatches'
+    | 'chunkMaxEntries'
+    | 'chunkMaxBytes'
+    | 'handlerTimeoutMs'
+    | 'maxAgeMs'
+    | 'maxRejectionsInRow'
+  >
+  retry?: RunOptions<unknown>['retry']
   /** For `forwardToHttp()`. */
   agent?: 'fixed' | 'function' | undefined
   checkpointIntervalMs?: number | undefined
   filter?: 'prefix' | 'data' | 'metadata' | undefined
-  /** `'sink'` reports the loss to the sink, and fails while that is down. */
-  onLost?: 'log' | 'sink' | undefined
-  /** Default: a function. */
-  deadLetter?: 'log' | 'small-log' | undefined
-  /** The handler sends and checkpoints one entry at a time. */
-  isStepwise?: boolean | undefined
+  stallTimeoutMs?: number | undefined
+  hasOnLost?: boolean | undefined
+  /** `'small-log'` takes smaller batches than a chunk, and `'lazy-log'` syncs only on demand. */
+  deadLetter?: 'function' | 'log' | 'small-log' | 'lazy-log' | undefined
   /** The handler appends a follow-up for some of its entries to the same log. */
   appends?: boolean | undefined
   isOnFollower?: boolean | undefined
@@ -58,6 +58,8 @@ export interface Write {
   key?: string | undefined
   /** The probability that an entry deletes its key, or the earlier entries of its key. */
   deletes?: number | undefined
+  /** One entry in five gets a timestamp that is this old. */
+  backdatesMs?: number | undefined
   /** How long a command waits between two loads. */
   thinkMs?: number | undefined
 }
@@ -66,6 +68,8 @@ export interface Write {
 export interface Actions {
   write: Write
   sinkFault: { consumer: string; fault: SinkFault; forMs: number }
+  /** Hits `onLost` and the dead-letter function. */
+  reportFault: { consumer: string; fault: SinkFault; forMs: number }
   restart: { drains?: boolean | undefined }
   powerLoss: { seed: number }
   kill: { seed: number }
@@ -76,8 +80,11 @@ export interface Actions {
   compact: { ignoresHolds?: boolean | undefined }
   truncateBefore: { fraction: number }
   truncateAfter: { count: number }
+  /** The next index is 1, or this far past the end. */
+  reset: { gap?: number | undefined }
   trimDeleted: object
-  backup: object
+  /** The disk of the target does not answer for `stallsMs`. */
+  backup: { stallsMs?: number | undefined }
   restore: object
   copy: object
   clockStep: { byMs: number }
@@ -107,7 +114,10 @@ export function isValid({ wal, consumers, steps }: Plan): boolean {
   const exists = (name: string) => consumers.some(consumer => consumer.name === name)
   // A handler that appends to a log which only its own progress can free waits for ever.
   const canPause = wal.retention?.maxBytes !== undefined && wal.retention.whenFull !== 'drop-oldest'
+  const lacksDeadLetter = ({ policy, retry, deadLetter }: ConsumerPlan) =>
+    !deadLetter && [policy, retry?.then].includes('dead-letter')
   return (
+    !consumers.some(lacksDeadLetter) &&
     (!Array.isArray(holds) || holds.every(exists)) &&
     steps.every(step => !('consumer' in step) || exists(step.consumer)) &&
     !(canPause && consumers.some(consumer => consumer.appends))

@@ -13,6 +13,7 @@ import {
   type WalError,
   type WalReader,
 } from '../../../src/index.js'
+import { allows } from '../exceptions.js'
 import type { Run, Scenario } from '../run.js'
 import { clock, MINUTE, never, SECOND, since, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'
@@ -21,7 +22,7 @@ import { LogModel, type Message, type Payload } from './model.js'
 import type { Plan } from './scenario.js'
 
 /** How long the log may take to notice that a full disk has space again. */
-const SPACE_RETRY_MS = 70 * SECOND
+const SPACE_RETRY_MS = 10 * SECOND
 
 /** A call of the product that has not settled yet. */
 export interface Operation {
@@ -66,10 +67,13 @@ export class Service extends EventEmitter<ServiceEvents> {
   /** Advances when the process ends. Code of an earlier life must have no more effects. */
   life = 0
   openedAt = 0
-  backupsRunning = 0
+  readonly backups = new Set<{ startedAt: number }>()
+  backedUpAt = -Infinity
 
   /** When the end of the log was last cut off, by `truncateAfter()`, a crash or a restore. */
   cutAt = -Infinity
+  /** When the latest compaction ended, or Infinity while one runs. */
+  compactedAt = -Infinity
   /** The operator has deleted the entries before this index. */
   truncatedBefore = 0
   /** When entries last arrived faster than a consumer can be expected to follow. */
@@ -79,7 +83,9 @@ export class Service extends EventEmitter<ServiceEvents> {
   readonly damages: { path: string; lastIndex: number; until: number; isInHeader: boolean }[] = []
   /** Set once `truncateAfter()` was called for an index in or before a damaged segment. */
   hasCutIntoDamage = false
-  hasClockSteppedBack = false
+  clockSteppedAt = Infinity
+  /** What the wall clock showed just before that. */
+  timeBeforeStep = -Infinity
   /** Set from a power loss until the log is open again. */
   hasLostPower = false
   /** Set if the disk became full in that time. */
@@ -87,6 +93,8 @@ export class Service extends EventEmitter<ServiceEvents> {
   badDecoder = { every: 1, until: -Infinity }
   #lifecycle: Promise<unknown> = Promise.resolve()
   #isInspecting = false
+  /** The entries of the dead-letter log, by index. */
+  readonly #letters = new Map<number, { consumer: Consumer; message: Message }>()
 
   constructor(plan: Plan & Scenario, run: Run) {
     super()
@@ -115,8 +123,48 @@ export class Service extends EventEmitter<ServiceEvents> {
     return this.hasCutIntoDamage && /producer sequences/i.test(problem)
   }
 
-  isUndecodable({ id }: Pick<Message, 'id'>): boolean {
-    return clock.now < this.badDecoder.until && id % this.badDecoder.every === 5
+  /** Whether the decoder has failed for this message at or after this time. */
+  isUndecodable({ id }: Pick<Message, 'id'>, at = clock.now): boolean {
+    return at < this.badDecoder.until && id % this.badDecoder.every === 5
+  }
+
+  /** The greatest age that the wall clock has given this message so far. */
+  greatestAgeOf({ options, createdAt }: Message): number {
+    return Math.max(Date.now(), createdAt <= this.clockSteppedAt ? this.timeBeforeStep : 0) - options.timestamp
+  }
+
+  /** Whether the entries up to this index can be deleted although the consumer needs them. */
+  mayLose({ isHeld }: Consumer, lastIndex: number): boolean {
+    return !isHeld || lastIndex < this.truncatedBefore || this.plan.wal.retention?.whenFull === 'drop-oldest'
+  }
+
+  /** Whether the consumer can have waited for disk space at or after this time. */
+  waitsForSpace({ plan }: Consumer, at: number): boolean {
+    return Boolean(plan.appends || plan.isOnFollower || plan.deadLetter?.endsWith('log')) && this.wasDiskFull(at)
+  }
+
+  /** Whether the consumer can have retried an entry that it cannot decode, at or after this time. */
+  meetsUndecodable({ handle }: Consumer, at: number): boolean {
+    return at < this.badDecoder.until && handle !== undefined
+  }
+
+  /** Whether the disk or the decoder can have delayed the consumer's calls at or after this time. */
+  obstructs(consumer: Consumer, at: number): boolean {
+    return (
+      allows('fullDisk', this.waitsForSpace(consumer, at)) ||
+      allows('undecodableEntry', this.meetsUndecodable(consumer, at)) ||
+      allows('damagedEntry', this.damagedUntil > at)
+    )
+  }
+
+  /** Whether the consumer, its sinks and the log have been well for so long that it cannot have a backlog. */
+  isCalm({ handle, troubleAt, policy }: Consumer): boolean {
+    const disturbances = [this.openedAt, this.burstAt, this.disk.fullUntil, this.damagedUntil, this.badDecoder.until]
+    return (
+      handle !== undefined &&
+      this.backups.size === 0 &&
+      since(troubleAt, this.backedUpAt, ...disturbances) > 2 * MINUTE + policy.maxDelayMs
+    )
   }
 
   health(): HealthReport {
@@ -156,12 +204,7 @@ export class Service extends EventEmitter<ServiceEvents> {
     this.emit('open', survivingIndex)
     await this.#learnSurvivors()
 
-    if (plan.consumers.some(({ deadLetter }) => deadLetter)) {
-      const isSmall = plan.consumers.some(({ deadLetter }) => deadLetter === 'small-log')
-      const retention = isSmall ? ({ maxBytes: 65_536, whenFull: 'drop-oldest' } as const) : undefined
-      const options = { ...common, reserveBytes: 16_384, retention }
-      this.deadLetters = await this.#open('openDeadLetters', () => openWal('/dead-letters', options))
-    }
+    await this.#openDeadLetters()
     if (plan.consumers.some(({ isOnFollower }) => isOnFollower)) {
       const options = { ...common, pollIntervalMs: FOLLOWER_POLL_MS }
       this.follower = await this.#open('follow', () => followWal(this.directory, options))
@@ -201,7 +244,7 @@ export class Service extends EventEmitter<ServiceEvents> {
     this.#endLife()
     for (const consumer of this.consumers) {
       consumer.abandon()
-      consumer.ledger.allowRepeats('crash')
+      consumer.ledger.allowRepeats('crash', (_, settledAt) => since(settledAt) <= consumer.checkpointDelayMs)
     }
     this.disk.crash(how, seed)
     this.hasLostPower = how === 'crash'
@@ -210,16 +253,43 @@ export class Service extends EventEmitter<ServiceEvents> {
     await this.start(survivingIndex)
   }
 
-  /** Whether nothing has disturbed the log for so long that any backlog must be gone. */
-  isCalmFor(durationMs: number): boolean {
-    const disturbances = [this.openedAt, this.burstAt, this.disk.fullUntil, this.damagedUntil, this.badDecoder.until]
-    return since(...disturbances) > durationMs
-  }
-
   #endLife(): void {
     this.life++
-    this.backupsRunning = 0
+    this.backups.clear()
     this.pending.clear()
+    this.compactedAt = Math.min(this.compactedAt, clock.now)
+    for (const consumer of this.consumers) consumer.endLife()
+  }
+
+  /** The model learns of a dead letter by reading it back, and forgets it if a power loss removes it. */
+  async #openDeadLetters(): Promise<void> {
+    const kinds = this.plan.consumers.map(({ deadLetter }) => deadLetter)
+    if (!kinds.some(kind => kind?.endsWith('log'))) return
+    const options = {
+      encoding: json<Payload>(),
+      fileSystem: this.disk.fileSystem,
+      logger: this.#logger(),
+      reserveBytes: 16_384,
+      ...(kinds.includes('small-log') && { maxEntryBytes: 32_768, maxBatchBytes: 32_768 }),
+      ...(kinds.includes('lazy-log') && { sync: 'never' as const }),
+    }
+    const log = await this.#open('openDeadLetters', () => openWal('/dead-letters', options))
+    this.deadLetters = log
+    for (const [index, { consumer, message }] of this.#letters)
+      if (index > log.lastIndex && this.#letters.delete(index)) consumer.ledger.unsettle(message)
+
+    const { life } = this
+    log.on('commit', ({ firstIndex, lastIndex }) => {
+      for (let at = firstIndex; at <= lastIndex && life === this.life; at++) {
+        const entry = log.getSync(at)
+        const header = (name: string) => entry.headers?.[`walrus-${name}`] ?? ''
+        const source = { index: Number(header('source-index')), entryId: header('source-id'), error: header('error') }
+        const consumer = this.consumer(header('consumer'))
+        const message = consumer.readLetter({ entry, consumer: consumer.name, ...source })
+        if (![...this.#letters.values()].some(known => known.message === message && known.consumer === consumer))
+          this.#letters.set(at, { consumer, message })
+      }
+    })
   }
 
   /** A supervisor restarts a service that fails to start. */

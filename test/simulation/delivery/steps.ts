@@ -31,13 +31,30 @@ export function stepsOf(service: Service): Steps {
       await service.start()
     })
 
-  async function backup(): Promise<string | undefined> {
+  async function backup({ stallsMs = 0 } = {}): Promise<string | undefined> {
     const target = `/backup-${++directories}`
-    service.backupsRunning++
+    const running = { startedAt: clock.now }
+    disk.stall(target, endOf(stallsMs))
+    service.backups.add(running)
     service.fullReads += 3
     const result = await service.attempt('backup', () => service.wal.backup(target))
-    service.backupsRunning--
+    service.backups.delete(running)
+    service.backedUpAt = clock.now
     return result && target
+  }
+
+  /** Removes the entries after `index`. */
+  async function cut(name: string, index: number, call: () => Promise<void>): Promise<boolean> {
+    service.run.trace('cutting after', index)
+    service.fullReads++
+    service.cutAt = Infinity
+    const startedAt = clock.now
+    // Retention can pass the index while the call waits for its turn.
+    const isDone = (await service.attempt(name, call, ['WAL_INDEX_OUT_OF_RANGE'])) !== undefined
+    if (isDone) model.truncateAfter(index)
+    service.cutAt = clock.now
+    service.hasCutIntoDamage ||= service.damages.some(({ until, lastIndex }) => until > startedAt && lastIndex > index)
+    return isDone
   }
 
   /** Returns a place in the entries of a sealed segment, and records the damage. */
@@ -61,6 +78,7 @@ export function stepsOf(service: Service): Steps {
   return {
     write: step => write(service, step),
     sinkFault: ({ consumer, fault, forMs }) => service.consumer(consumer).sink.add(fault, endOf(forMs)),
+    reportFault: ({ consumer, fault, forMs }) => service.consumer(consumer).reports.add(fault, endOf(forMs)),
 
     // ---- the process
 
@@ -100,16 +118,19 @@ export function stepsOf(service: Service): Steps {
     compact: whileUp(async ({ ignoresHolds }) => {
       const { wal } = service
       const startedAt = clock.now
-      const waiveHidden = () => {
-        for (const { ledger, isHeld } of consumers)
-          if (ignoresHolds || !isHeld) ledger.waive('erasureWithoutHold', model.hiddenUpTo(Infinity))
+      const markHidden = () => {
+        const hidden = model.hiddenUpTo(Infinity)
+        for (const message of hidden) message.mayBeErased = true
+        for (const { ledger, isHeld } of consumers) if (ignoresHolds || !isHeld) ledger.mayMiss(hidden)
       }
 
       service.fullReads += 2
-      waiveHidden()
+      service.compactedAt = Infinity
+      markHidden()
       const options = ignoresHolds ? { upTo: wal.committedIndex } : {}
       const result = await service.attempt('compact', () => wal.compact(options))
-      waiveHidden()
+      markHidden()
+      service.compactedAt = clock.now
 
       if (result === undefined || service.cutAt >= startedAt) return
       service.run.trace('compacted', result.value)
@@ -126,24 +147,26 @@ export function stepsOf(service: Service): Steps {
     trimDeleted: whileUp(() => {
       const { wal } = service
       service.fullReads++
-      return service.attempt('truncateBefore', async () => wal.truncateBefore(await wal.firstLiveIndex()))
+      return service.attempt('truncateBefore', async () => {
+        const index = await wal.firstLiveIndex()
+        service.truncatedBefore = Math.max(service.truncatedBefore, index)
+        await wal.truncateBefore(index)
+      })
     }),
 
     truncateAfter: ({ count }) =>
-      service.inTurn(async () => {
+      service.inTurn(() => {
         const { wal } = service
         const index = Math.max(wal.firstIndex - 1, wal.committedIndex - count)
-        service.run.trace('truncating after', index)
-        service.fullReads++
-        service.cutAt = Infinity
-        const startedAt = clock.now
-        // Retention can pass the index while the call waits for its turn.
-        const expected = ['WAL_INDEX_OUT_OF_RANGE']
-        if (await service.attempt('truncateAfter', () => wal.truncateAfter(index), expected)) model.truncateAfter(index)
-        service.cutAt = clock.now
-        service.hasCutIntoDamage ||= service.damages.some(
-          ({ until, lastIndex }) => until > startedAt && lastIndex > index,
-        )
+        return cut('truncateAfter', index, () => wal.truncateAfter(index))
+      }),
+
+    reset: ({ gap }) =>
+      service.inTurn(async () => {
+        const { wal } = service
+        const nextIndex = gap === undefined ? 1 : wal.lastIndex + 1 + gap
+        service.truncatedBefore = Math.max(service.truncatedBefore, nextIndex)
+        if (await cut('reset', 0, () => wal.reset(nextIndex))) service.truncatedBefore = nextIndex
       }),
 
     backup: whileUp(backup),
@@ -158,7 +181,7 @@ export function stepsOf(service: Service): Steps {
         await service.stop()
         service.directory = target
         service.cutAt = clock.now
-        for (const { ledger } of consumers) ledger.allowRepeats('restore')
+        for (const { ledger } of consumers) ledger.allowRepeats('restore', () => true)
         for (const message of model.messages) message.erasedAt = undefined
         await service.start()
       })
@@ -173,6 +196,7 @@ export function stepsOf(service: Service): Steps {
         await Promise.all(consumers.map(consumer => consumer.stop()))
         await sleep(SECOND)
 
+        const checkpoints = service.wal.consumers()
         const target = `/copy-${++directories}`
         const options = { fileSystem: disk.fileSystem, reserveBytes: 0, segmentMaxBytes: 16_384 }
         service.fullReads += 2
@@ -187,7 +211,10 @@ export function stepsOf(service: Service): Steps {
         if (result?.value.lostConsumers.length === 0) {
           service.directory = target
           service.cutAt = clock.now
-          for (const { ledger, isConcurrent } of consumers) if (isConcurrent) ledger.allowRepeats('droppedHint')
+          for (const { ledger, isConcurrent, name } of consumers) {
+            const checkpointIndex = checkpoints.find(known => known.name === name)?.checkpointIndex ?? 0
+            if (isConcurrent) ledger.allowRepeats('droppedHint', ({ index }) => index! > checkpointIndex)
+          }
         }
         await service.start()
       }),
@@ -195,8 +222,9 @@ export function stepsOf(service: Service): Steps {
     // ---- the machine
 
     clockStep({ byMs }) {
+      service.clockSteppedAt = clock.now
+      service.timeBeforeStep = Date.now()
       clock.skewMs += byMs
-      service.hasClockSteppedBack ||= byMs < 0
     },
 
     diskFull({ freeBytes, forMs }) {

@@ -12,10 +12,15 @@ export async function write(service: Service, plan: Write): Promise<void> {
   const { model } = service
   const random = new Random(plan.seed)
   const anyKey = () => plan.key ?? (plan.keys > 0 && random.chance(0.95) ? `k${random.below(plan.keys)}` : undefined)
+  const create = (key: string | undefined) =>
+    model.create(key, plan.bytes, plan.backdatesMs && random.maybe(0.2, plan.backdatesMs))
 
   function createMessages(): Message[] {
-    if (plan.via === 'batch') return Array.from({ length: random.pick(2, 5) }, () => model.create(anyKey(), plan.bytes))
-    const message = model.create(anyKey() ?? (plan.via === 'command' ? 'k0' : undefined), plan.bytes)
+    if (plan.via === 'batch') {
+      const batch = Array.from({ length: random.pick(2, 5) }, () => create(anyKey()))
+      return batch.map(message => Object.assign(message, { batch }))
+    }
+    const message = create(anyKey() ?? (plan.via === 'command' ? 'k0' : undefined))
     if (message.key !== undefined) message.deletes = random.maybe(plan.deletes ?? 0, 'key', 'earlier')
     return [message]
   }
@@ -40,13 +45,14 @@ export async function write(service: Service, plan: Write): Promise<void> {
 async function append(service: Service, plan: Write, messages: Message[], otherKey: string): Promise<number> {
   const { wal, counters } = service
   const { id, data, key, deletes } = messages[0]!
+  const options = { ...messages[0]!.options, deletes }
   switch (plan.via) {
     case 'append':
-      return wal.append(data, { key, deletes })
+      return wal.append(data, options)
     case 'producer':
-      return wal.append(data, { key, deletes, producer: { id: 'producer', sequence: id + 1 } })
+      return wal.append(data, { ...options, producer: { id: 'producer', sequence: id + 1 } })
     case 'batch':
-      return (await wal.appendEntries(messages.map(({ data, key }) => ({ data, key })))).firstIndex
+      return (await wal.appendEntries(messages.map(({ data, options }) => ({ data, ...options })))).firstIndex
     case 'command': {
       let attempts = 0
       const { lastIndex } = await command(wal, async context => {
@@ -56,14 +62,16 @@ async function append(service: Service, plan: Write, messages: Message[], otherK
           await sleep(plan.thinkMs)
           await context.load(counters, otherKey)
         }
-        context.append(key!, data, { deletes })
+        // A command cannot choose its timestamp.
+        messages[0]!.options.timestamp = Date.now()
+        context.append(key!, data, { deletes, headers: options.headers })
       })
       return lastIndex
     }
     case 'stream': {
       const stream = wal.writable({ input: 'entry' })
       await new Promise<void>((resolve, reject) => {
-        stream.on('error', reject).end({ data, key, deletes }, (error?: Error) => (error ? reject(error) : resolve()))
+        stream.on('error', reject).end({ data, ...options }, (error?: Error) => (error ? reject(error) : resolve()))
       })
       return stream.firstIndex!
     }

@@ -21,6 +21,9 @@ export class Disk {
   segmentBytesRead = 0
   /** When the latest shortage of space ends or has ended. */
   fullUntil = -Infinity
+  firstFullAt = Infinity
+  /** Called just before a file is deleted. */
+  onUnlink: ((path: string) => void) | undefined
   readonly #latencyMs: number
   readonly #random: Random
   #badSectors: { path: string; position: number; until: number }[] = []
@@ -40,11 +43,20 @@ export class Disk {
   }
 
   fill(freeBytes: number, until: number): void {
+    this.firstFullAt = Math.min(this.firstFullAt, clock.now)
     this.fullUntil = Math.max(this.fullUntil, until)
     this.fileSystem.capacityBytes = this.fileSystem.usedBytes + freeBytes
     after(until - clock.now, () => {
       if (this.fullUntil === until) this.fileSystem.capacityBytes = Infinity
     })
+  }
+
+  /** Operations on the paths with this prefix do not complete until then. */
+  stall(prefix: string, until: number): void {
+    const { fileSystem } = this
+    const { slow } = fileSystem
+    fileSystem.slow = operation =>
+      clock.now < until && operation.path.startsWith(prefix) ? sleep(until - clock.now) : slow?.(operation)
   }
 
   exists(path: string): boolean {
@@ -100,6 +112,7 @@ export class Disk {
 
   #countAndFail({ kind, path, position = 0, length = 0 }: SimulatedOperation): boolean {
     this.operations++
+    if (kind === 'unlink') this.onUnlink?.(path)
     if (kind !== 'read') return false
     if (/\/\d{8}/.test(path)) this.segmentBytesRead += length
     return this.#badSectors.some(

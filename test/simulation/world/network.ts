@@ -19,6 +19,12 @@ export function serveHttp(server: Server): void {
   Object.assign(http, { request })
 }
 
+/** A rate limiter gives seconds. Other servers give a date, by a clock that disagrees with that of the client. */
+function retryAfter(delayMs: number, status: number): Record<string, string> {
+  if (status === 429) return { 'retry-after': String(delayMs / SECOND) }
+  return { date: new Date(1e12).toUTCString(), 'retry-after': new Date(1e12 + delayMs).toUTCString() }
+}
+
 /** The part of `http.ClientRequest` that the product uses. */
 class ClientRequest extends EventEmitter implements Request {
   readonly options: http.RequestOptions
@@ -45,7 +51,7 @@ class ClientRequest extends EventEmitter implements Request {
     const { status, retryAfterMs } = await this.#server(this)
     if (status === 0) return
 
-    const headers = retryAfterMs === undefined ? {} : { 'retry-after': String(retryAfterMs / SECOND) }
+    const headers = retryAfterMs === undefined ? {} : retryAfter(retryAfterMs, status)
     const response = new Readable({ read: () => response.push(null) })
     this.emit('response', Object.assign(response, { statusCode: status, headers }))
     this.emit('close')

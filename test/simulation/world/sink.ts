@@ -13,7 +13,8 @@ export interface Item {
  * an outage, or the 400 of a refusal.
  */
 export type SinkFault = { keyPrefix?: string | undefined; status?: number | undefined } & (
-  | { kind: 'down' | 'hang' | 'refuse' }
+  | { kind: 'hang' | 'refuse' }
+  | { kind: 'down'; retryAfterMs?: number | undefined }
   | { kind: 'slow'; msPerEntry: number }
   | { kind: 'flaky'; probability: number }
   /** Stores the entries, and then answers 504, like a gateway that has lost the answer. */
@@ -70,7 +71,25 @@ export class Sink {
     return this.#faults.some(fault => BLOCKING.includes(fault.kind) && concerns(fault, item))
   }
 
+  /** Whether a request with these entries can succeed. */
+  accepts(items: readonly Item[]): boolean {
+    const isTooLarge = this.#faults.some(fault => fault.kind === 'size' && items.length > fault.maxEntries)
+    return !isTooLarge && !items.some(item => this.blocks(item))
+  }
+
+  hangs(items: readonly Item[]): boolean {
+    return this.#faults.some(fault => fault.kind === 'hang' && items.some(item => concerns(fault, item)))
+  }
+
+  /** How long it takes to answer, unless it hangs. */
+  latencyOf(items: readonly Item[]): number {
+    const delayOf = (fault: SinkFault) =>
+      fault.kind === 'slow' ? fault.msPerEntry * items.filter(item => concerns(fault, item)).length : 0
+    return this.#faults.reduce((sum, fault) => sum + delayOf(fault), this.#latencyMs)
+  }
+
   request(items: readonly Item[], signal?: AbortSignal): Promise<Reply> {
+    if (signal?.aborted) return Promise.resolve({ status: 0 })
     const { delayMs, reply } = this.#answer(items)
     return new Promise(resolve => {
       const abort = () => {
@@ -108,7 +127,7 @@ export class Sink {
       case 'hang':
         return { status: 504 }
       case 'down':
-        return { status: fault.status ?? 503 }
+        return { status: fault.status ?? 503, retryAfterMs: fault.retryAfterMs }
       case 'flaky':
         return this.#random.chance(fault.probability) ? { status: fault.status ?? 503 } : undefined
       case 'store-then-fail':

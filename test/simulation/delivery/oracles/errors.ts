@@ -3,7 +3,7 @@ import { HttpError } from '../../../../src/http/index.js'
 import type { WalError } from '../../../../src/index.js'
 import { allows } from '../../exceptions.js'
 import { withoutValues } from '../../run.js'
-import { type Consumer, SinkError } from '../consumer.js'
+import { type Consumer, ReportError, SinkError } from '../consumer.js'
 import type { Operation, Service } from '../service.js'
 
 export function watchErrors(service: Service): void {
@@ -35,7 +35,7 @@ function explainsRejection(
     case 'WAL_NO_SPACE': {
       // The default reserve exists for these calls. A restored or copied log has had no chance to create one.
       const usesReserve = ['open', 'truncateBefore'].includes(name) && !reserveBytes && service.directory === '/log'
-      const isFull = service.wasDiskFull(startedAt) || allows('pausedLog', retention?.maxBytes !== undefined)
+      const isFull = service.wasDiskFull(startedAt) || retention?.maxBytes !== undefined
       return isFull && (!usesReserve || service.mayLackReserve)
     }
     case 'WAL_IO':
@@ -69,35 +69,32 @@ function lacksKeyTable({ damages, disk, plan }: Service, at: number): boolean {
 }
 
 function explainsFailure(service: Service, consumer: Consumer, error: WalError): boolean {
-  const { plan, runStartedAt, timeoutMs } = consumer
+  const { plan, policy, runStartedAt } = consumer
   // An entry that becomes undecodable while it is retried runs out of attempts with the error of its last call.
-  const hasBadDecoder = allows('undecodableEntry', service.badDecoder.until > runStartedAt)
-  const stopsAtFailedCall = hasBadDecoder || allows('stopPolicy', plan.policy === 'stop')
-  if (error instanceof SinkError || error instanceof HttpError)
-    return stopsAtFailedCall || allows('failedOnLost', plan.onLost === 'sink')
+  const hasBadDecoder = () => allows('undecodableEntry', service.badDecoder.until > runStartedAt)
+  if (error instanceof SinkError || error instanceof HttpError || error.code === 'WAL_TIMEOUT') return policy.mayStop
+  if (error instanceof ReportError) return !policy.retriesLossReportsForEver
+  // The run waits for a dead-letter function that is out of space.
+  if (error instanceof AggregateError) return error.errors[0] instanceof ReportError && error.code === undefined
 
   switch (error.code) {
-    case 'WAL_TIMEOUT':
-      return stopsAtFailedCall && timeoutMs !== undefined
     case 'WAL_TRUNCATED':
-      return allows('missingEntries', error.lost === 'before' ? plan.onLost === undefined : service.cutAt >= 0)
+      if (error.lost !== 'before') return service.cutAt >= 0
+      return !plan.hasOnLost && service.mayLose(consumer, consumer.log.firstIndex - 1)
     case 'WAL_IO':
     case 'WAL_CORRUPT':
       return allows('damagedEntry', service.damagedUntil > runStartedAt)
     case 'WAL_INVALID_ENTRY':
-      return hasBadDecoder
+      return hasBadDecoder()
     case 'WAL_NO_SPACE': {
       const hasNoReserve = plan.isOnFollower || service.plan.wal.reserveBytes !== undefined || service.mayLackReserve
-      const checkpointFails = allows('fullDisk', Boolean(hasNoReserve) && service.wasDiskFull(runStartedAt))
-      return checkpointFails || allows('storageError', plan.appends === true)
+      if (plan.appends && policy.mayStop) return true
+      return allows('failedCheckpoint', Boolean(hasNoReserve) && service.wasDiskFull(runStartedAt))
     }
     case 'WAL_BACKPRESSURE':
-      return plan.appends === true && service.cutAt >= runStartedAt
-    case 'WAL_CONSUMER_ACTIVE': {
-      // An append to a full disk is the only thing here that an abort does not end.
-      const mayAwaitAppend = Boolean(plan.deadLetter || plan.appends) && service.wasDiskFull()
-      return allows('unsettledRun', mayAwaitAppend && [...consumer.runs].some(({ life }) => life === service.life))
-    }
+      return policy.mayStop && service.cutAt >= runStartedAt
+    case 'WAL_CONSUMER_ACTIVE':
+      return allows('unsettledRun', consumer.runs.size > 0)
     default:
       return false
   }

@@ -1,14 +1,13 @@
-// health() fails when nothing moves, and passes when all is well.
+// health() fails if a consumer has stopped, or has waited `stallTimeoutMs` for a successful call, and otherwise passes.
 import { allows } from '../../exceptions.js'
 import { withoutValues } from '../../run.js'
-import { after, clock, SECOND, since } from '../../time.js'
-import { type Consumer, isExpiry } from '../consumer.js'
+import { clock, SECOND, since } from '../../time.js'
+import { type Consumer, FOLLOWER_POLL_MS } from '../consumer.js'
+import type { Lane, Message } from '../model.js'
+import { mustRetry } from '../policy.js'
 import { describe, SAMPLE_INTERVAL_MS } from '../sample.js'
 import type { Service } from '../service.js'
-import { MAX_REJECTIONS_IN_ROW } from './safety.js'
-
-/** The default `stallTimeoutMs`, and time for the samples to notice. */
-const STALL_MS = 90 * SECOND
+import { MAX_KEYS } from './liveness.js'
 
 export function watchHealth(service: Service): void {
   service.on('sample', ({ ok }) => {
@@ -25,133 +24,121 @@ export function watchHealth(service: Service): void {
   })
 
   for (const consumer of service.consumers) {
-    failsWhileStuck(consumer)
-    failsWhileSinkRejectsEverything(consumer)
-    failsWhileAheadOfLog(consumer)
-    passesWhileWell(consumer)
-    reportsOnlyCurrentRetries(consumer)
-    if (consumer.readsStatus) passesWhileThrottled(consumer)
+    failsOnceItHasWaited(service, consumer)
+    passesUntilItHasWaited(consumer)
+    showsItsState(consumer)
   }
 }
 
-/** "Consumer c0 is retrying: ..." becomes "retrying". */
-const kindOf = (complaint: string) => complaint.split(/[ :]/)[3]
+const limitOf = ({ plan }: Consumer) => (plan.stallTimeoutMs ?? 60 * SECOND) + (plan.options.lingerMs ?? 0)
 
-const mayBeAtRejectionLimit = ({ rejectionsInRow, refusedInRow }: Consumer) =>
-  rejectionsInRow.length > 0 && Math.max(rejectionsInRow.length, refusedInRow.size) >= MAX_REJECTIONS_IN_ROW
-
+/** A restore has removed entries that the consumer of a follower has processed. */
 const isAheadOfLog = ({ handle, log }: Consumer) => handle !== undefined && handle.checkpointIndex > log.committedIndex
 
-/** A restore has removed entries that the consumer has processed. */
-function failsWhileAheadOfLog(consumer: Consumer): void {
+function failsOnceItHasWaited(service: Service, consumer: Consumer): void {
+  const { ledger, isConcurrent } = consumer
+  const limitMs = limitOf(consumer)
+  /** When each lane began to fail. It no longer counts once another has succeeded. */
+  const failingSince = new Map<Lane, number>()
+  let succeededAt = -Infinity
+  let waitingSince = Infinity
+  let gaveUpAt = -Infinity
+  const counts = (message: Message) =>
+    !isConcurrent || (failingSince.get(ledger.laneOf(message)) ?? Infinity) > succeededAt
+
+  consumer.on('run', () => (waitingSince = Infinity))
+  consumer.on('reply', ({ lane }, { status }) => {
+    if (status !== 200) return void failingSince.set(lane, failingSince.get(lane) ?? clock.now)
+    failingSince.delete(lane)
+    succeededAt = clock.now
+    waitingSince = Infinity
+  })
+  // Giving up an entry does not end the wait.
+  consumer.on('giveUp', message => {
+    if (!counts(message)) return
+    waitingSince = Math.min(waitingSince, clock.now)
+    gaveUpAt = clock.now
+  })
+  consumer.on('lost', () => !isConcurrent && (gaveUpAt = clock.now))
+
   consumer.on('sample', sample => {
-    // A run rejects only once its calls have finished.
-    if (consumer.inFlight.size > 0) return
-    if (isAheadOfLog(consumer) && sample.complaints.length === 0 && since(consumer.runStartedAt) > SAMPLE_INTERVAL_MS)
+    if (consumer.handle === undefined) return
+    const isWaiting = sample.owed.some(message => counts(message) && since(message.storedAt!) > 2 * FOLLOWER_POLL_MS)
+    const hasJustGivenUp = since(gaveUpAt) < limitMs - SAMPLE_INTERVAL_MS
+    const wasRewritten = since(service.compactedAt, service.cutAt) <= 2 * SAMPLE_INTERVAL_MS
+    if (wasRewritten || !(isWaiting || hasJustGivenUp)) waitingSince = Infinity
+    else if (isWaiting) waitingSince = Math.min(waitingSince, clock.now)
+    if (sample.complaint !== undefined) return
+
+    const hasHangingCall = consumer.calls.some(call => since(call.startedAt, consumer.resumedAt) > limitMs + SECOND)
+    if (consumer.runs.size === 0 && consumer.runFailedAt >= consumer.runStartedAt)
+      consumer.alarm('health:passes-while-stopped', describe(sample))
+    else if ((isWaiting ? clock.now : gaveUpAt) - waitingSince > limitMs + SECOND || hasHangingCall)
+      consumer.alarm('health:passes-while-stuck', describe(sample))
+    else if (isAheadOfLog(consumer) && consumer.busy.size === 0 && since(consumer.resumedAt) > SAMPLE_INTERVAL_MS)
       consumer.alarm('health:passes-without-history', describe(sample))
   })
 }
 
-function failsWhileStuck(consumer: Consumer): void {
+function passesUntilItHasWaited(consumer: Consumer): void {
+  const { ledger, policy } = consumer
+  const limitMs = limitOf(consumer)
+  /** When each entry first failed in this run. */
+  const failedAt = new Map<Message, number>()
+  let succeededAt = 0
+  let gaveUpAt = -Infinity
+  /** When a sample last found it waiting for nothing. */
   let idleAt = 0
-  consumer.on('request', ({ messages }) => {
-    if (allows('crash', !messages.every(message => consumer.ledger.owes(message)))) idleAt = clock.now
-  })
+  /** The same, before the first entry that was given up since the last success. Only a success ends that wait. */
+  let idleBeforeAt = 0
 
-  // While every call fails, entries that expire or are deleted are no progress, unless they were the last ones.
-  let isFailing = false
-  const isCaughtUp = () => consumer.handle?.lagEntries === 0 || consumer.ledger.heads().length === 0
-  function onRemoval(): void {
-    if (!isFailing) idleAt = clock.now
-    else after(0, () => isCaughtUp() && (idleAt = clock.now))
+  function onGivenUp(): void {
+    if (gaveUpAt < succeededAt) idleBeforeAt = idleAt
+    idleAt = idleBeforeAt
+    gaveUpAt = clock.now
   }
-  consumer.on('run', () => (isFailing = false))
-  consumer.on('reply', (_call, { status }) => (isFailing = status !== 200))
-  consumer.on('giveUp', (_message, error) => (isExpiry(error) ? onRemoval() : (idleAt = clock.now)))
-  consumer.on('lost', onRemoval)
-  // Once the calls from before a seek() have settled, the run passes the entries that its filter excludes.
-  consumer.on('reply', ({ startedAt }) => {
-    const hasWaited = consumer.isConcurrent && startedAt <= consumer.runStartedAt
-    if (allows('seekWaitsForCalls', hasWaited && consumer.plan.filter !== undefined)) idleAt = clock.now
+  consumer.on('run', () => failedAt.clear())
+  consumer.on('giveUp', onGivenUp).on('lost', onGivenUp)
+  consumer.on('reply', ({ messages: [first] }, { status }) => {
+    if (status === 200) succeededAt = clock.now
+    else if (!failedAt.has(first!)) failedAt.set(first!, clock.now)
   })
 
   consumer.on('sample', sample => {
-    const { owed, complaints, info } = sample
-    if (owed.length === 0 || consumer.handle === undefined) idleAt = clock.now
-    const stuckMs = since(consumer.deliveredAt, consumer.runStartedAt, idleAt)
-    if (complaints.length > 0 || stuckMs <= STALL_MS + (consumer.plan.options.lingerMs ?? 0)) return
+    const { info, owed, complaint } = sample
+    if (!consumer.isRunning || allows('aheadOfFollower', complaint !== undefined && isAheadOfLog(consumer))) return
 
-    const retrying = new Set(info?.retries?.map(({ key, index }) => key ?? index))
-    const onlyRetryingKeysWait = owed.every(
-      ({ key, index, storedAt }) => retrying.has(key ?? index!) || since(storedAt!) < STALL_MS + consumer.maxDelayMs,
-    )
-    const hasSucceeded = consumer.deliveredAt >= consumer.runStartedAt
-    if (!allows('retryingKeys', consumer.isConcurrent && hasSucceeded && onlyRetryingKeysWait))
-      consumer.alarm('health:passes-while-stuck', describe(sample))
+    const failsAlone = (message: Message) => (failedAt.get(message) ?? Infinity) < succeededAt
+    const heads = [...policy.failures.values()].map(({ call }) => call.messages[0]!)
+    const onlyKnownKeysFail =
+      consumer.isConcurrent && owed.length > 0 && owed.length < MAX_KEYS / 2 && [...owed, ...heads].every(failsAlone)
+    const hasRecovered = gaveUpAt < succeededAt || since(gaveUpAt) > limitMs
+    const isIdle = info!.lagEntries === 0 || (onlyKnownKeysFail && heads.every(head => ledger.owes(head)))
+    if (isIdle && hasRecovered && consumer.reports.faults.length === 0) idleAt = clock.now
+
+    const waitedMs = Math.max(since(succeededAt, idleAt), ...[...consumer.busy].map(work => since(work.startedAt)))
+    if (complaint !== undefined && (waitedMs < limitMs - 1 || (info!.stalledMs ?? Infinity) < limitMs))
+      consumer.alarm('health:fails-while-well', `after ${Math.round(waitedMs)} ms: ${complaint} ${describe(sample)}`)
   })
 }
 
-function failsWhileSinkRejectsEverything(consumer: Consumer): void {
-  const { wholeBatches, concurrency = 0 } = consumer.plan.options
-  consumer.on('sample', sample => {
-    if (consumer.handle === undefined || allows('wholeBatches', wholeBatches === true)) return
-    if (consumer.rejectionsInRow.length > MAX_REJECTIONS_IN_ROW + concurrency && sample.complaints.length === 0)
-      consumer.alarm('health:passes-while-rejected', describe(sample))
-  })
-}
-
-/** A stale retry can hide behind `throttled`, and leave health() right by chance. */
-function reportsOnlyCurrentRetries(consumer: Consumer): void {
+/** What `wal.consumers()` shows agrees with the calls. */
+function showsItsState(consumer: Consumer): void {
+  const { policy, ledger, isConcurrent } = consumer
   consumer.on('sample', sample => {
     const { info, owed } = sample
-    if (info === undefined || !info.active || info.lagEntries > 0 || owed.length > 0) return
-    if (allows('rejectionLimit', mayBeAtRejectionLimit(consumer))) return
-    if (consumer.busySlots === 0 && (info.state === 'retrying' || info.retryingKeys !== undefined))
+    if (!consumer.isRunning || info === undefined) return
+    const retrying = [...policy.failures.values()].filter(
+      failure => mustRetry(failure) && policy.isIntact(failure.call.messages) && ledger.owes(failure.call.messages[0]!),
+    )
+    const shown = isConcurrent ? (info.retryingKeys ?? 0) : Number(info.state === 'retrying')
+
+    if (shown < retrying.length) consumer.alarm('health:retry-is-hidden', describe(sample))
+    if (shown > 0 && info.lagEntries === 0 && owed.length === 0 && consumer.busy.size === 0)
       consumer.alarm('health:retry-is-stale', describe(sample))
-  })
-}
-
-function passesWhileWell(consumer: Consumer): void {
-  let missedAt = -Infinity
-  consumer.on('giveUp', (_message, error) => isExpiry(error) && (missedAt = clock.now))
-  consumer.on('lost', () => (missedAt = clock.now))
-  // The success of a call from before a seek() is void.
-  let succeededAt = -Infinity
-  consumer.on('reply', ({ startedAt }, { status }) => {
-    if (status === 200 && startedAt >= consumer.runStartedAt) succeededAt = clock.now
-  })
-
-  consumer.on('sample', sample => {
-    const [complaint] = sample.complaints
-    if (complaint === undefined || consumer.handle === undefined) return
-    if (allows('aheadOfFollower', isAheadOfLog(consumer))) return
-    if (allows('rejectionLimit', mayBeAtRejectionLimit(consumer))) return
-    const hasJustMissed = since(missedAt) < STALL_MS + (consumer.plan.options.lingerMs ?? 0)
-    const mayStall = hasJustMissed && missedAt >= consumer.deliveredAt
-    if (allows('missedEntries', mayStall && kindOf(complaint) === 'stalled')) return
-
-    const isWorking = sample.owed.length === 0 || since(consumer.progressAt) < SAMPLE_INTERVAL_MS
-    const calmMs = since(consumer.troubleAt, consumer.faultAt, consumer.runStartedAt)
-    if (isWorking && calmMs > 30 * SECOND + consumer.longestPauseMs)
-      consumer.alarm(`health:fails-while-well:${kindOf(complaint)}`, describe(sample))
-
-    const isRecent = (time: number) => since(time) < 20 * SECOND
-    const isDelivering = isRecent(succeededAt) && [...consumer.inFlight].every(call => isRecent(call.startedAt))
-    if (sample.info?.stalledMs && isDelivering && !sample.isObstructed && since(consumer.troubleAt) > 70 * SECOND)
-      consumer.alarm('health:stalled-while-delivering', describe(sample))
-  })
-}
-
-/** A sink that is only slow or limited, and says so, is no reason to page anyone for minutes. */
-function passesWhileThrottled(consumer: Consumer): void {
-  const { sink } = consumer
-  let failingSamples = 0
-  consumer.on('sample', sample => {
-    const [complaint] = sample.complaints
-    const isSilent = sink.faults.some(fault => fault.kind === 'rate' && !fault.sendsRetryAfter)
-    const isThrottled = sink.hasOnly('size', 'slow', 'rate') && !isSilent && !sample.isObstructed
-    const isDelivering = since(consumer.deliveredAt) < SAMPLE_INTERVAL_MS
-    failingSamples = isThrottled && isDelivering && complaint !== undefined ? failingSamples + 1 : 0
-    if (failingSamples > 12) consumer.alarm(`health:fails-while-delivering:${kindOf(complaint!)}`, describe(sample))
+    if (shown > MAX_KEYS || (info.pausedBy !== undefined && owed.length < MAX_KEYS / 2))
+      consumer.alarm('health:wrong-limit', describe(sample))
+    if (info.lagEntries !== Math.max(0, consumer.log.committedIndex - info.checkpointIndex))
+      consumer.alarm('health:wrong-lag', describe(sample))
   })
 }

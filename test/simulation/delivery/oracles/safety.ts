@@ -1,11 +1,11 @@
 // Nothing wrong is ever delivered, and nothing is lost or repeated without a cause.
+import { isDeepStrictEqual } from 'node:util'
+import type { FailedEntry } from '../../../../src/index.js'
 import { allows } from '../../exceptions.js'
-import { after, clock, MINUTE, SECOND, since } from '../../time.js'
-import { type Consumer, FOLLOWER_POLL_MS, isExpiry } from '../consumer.js'
-import type { Message } from '../model.js'
+import { after, clock, SECOND, since } from '../../time.js'
+import { type Consumer, FOLLOWER_POLL_MS } from '../consumer.js'
+import type { Message, Payload } from '../model.js'
 import type { Service } from '../service.js'
-
-export const MAX_REJECTIONS_IN_ROW = 10
 
 export function watchSafety(service: Service): void {
   service.on('open', survivingIndex => {
@@ -14,155 +14,184 @@ export function watchSafety(service: Service): void {
   })
 
   for (const consumer of service.consumers) {
-    deliversOnlyWhatTheLogHas(service, consumer)
+    deliversOnlyWhatTheLogHas(consumer)
     deliversInOrder(service, consumer)
     repeatsNothing(service, consumer)
-    givesUpOnlyWhatFails(service, consumer)
-    expiresExactlyTheOldEntries(service, consumer)
-    losesOnlyWhatNothingHolds(service, consumer)
+    deliversNothingExpired(service, consumer)
+    storesCompleteDeadLetters(service, consumer)
+    reportsOnlyRealLosses(service, consumer)
     skipsNothing(service, consumer)
+    if (consumer.plan.options.wholeBatches) deliversWholeBatches(consumer)
   }
 }
 
-/** Whether the consumer, its sink and the log have been well for so long that it cannot have a backlog. */
-export function isCalm(service: Service, consumer: Consumer): boolean {
-  if (allows('tinyLog', (service.plan.wal.retention?.maxBytes ?? Infinity) < 128 * 1024)) return false
-  const durationMs = 200_000 + consumer.maxDelayMs
-  const isWell = consumer.handle !== undefined && consumer.sink.faults.length === 0
-  return isWell && service.isCalmFor(durationMs) && since(consumer.troubleAt, consumer.faultAt) > durationMs
+function isCopyOf({ data, options }: Message, entry: FailedEntry<Payload>): boolean {
+  const { filler } = entry.data ?? JSON.parse(entry.bytes.toString())
+  const hasMetadata = entry.key === options.key && entry.timestamp === options.timestamp
+  return filler === data.filler && hasMetadata && entry.headers?.trace === options.headers?.trace
 }
 
-function deliversOnlyWhatTheLogHas(service: Service, consumer: Consumer): void {
-  const noticeMs = allows('followerLag', consumer.plan.isOnFollower === true) ? 3 * FOLLOWER_POLL_MS : 0
-  const isKnown = (removedAt: number | undefined) => removedAt !== undefined && since(removedAt) > noticeMs
+function deliversOnlyWhatTheLogHas(consumer: Consumer): void {
+  const isKnown = (removedAt: number | undefined) =>
+    removedAt !== undefined &&
+    since(removedAt) > 0 &&
+    !allows('followerLag', consumer.plan.isOnFollower === true && since(removedAt) <= 3 * FOLLOWER_POLL_MS)
 
-  consumer.on('call', (_call, entries) => {
-    for (const { index, key, data } of entries) {
-      const message = service.model.messages[data.id]!
-      const isIntact = message.index === index && message.key === key && message.data.filler === data.filler
-      if (!isIntact) consumer.alarm('safety:altered-entry-delivered', `entry ${index}`)
-      if (!consumer.ledger.wants(message)) consumer.alarm('safety:filtered-entry-delivered', `entry ${index}`)
-      if (isKnown(message.truncatedAt)) consumer.alarm('safety:truncated-entry-delivered', `entry ${index}`)
-      if (isKnown(message.erasedAt)) consumer.alarm('safety:erased-entry-delivered', `entry ${index}`)
-      if (index < consumer.log.firstIndex) consumer.alarm('safety:deleted-entry-delivered', `entry ${index}`)
+  consumer.on('call', ({ messages }, entries) => {
+    for (const [position, entry] of entries.entries()) {
+      const [message, detail] = [messages[position]!, `entry ${entry.index}`]
+      const isInRange = entries.firstIndex <= entry.index && entry.index <= entries.lastIndex
+      if (message.index !== entry.index || !isInRange || !isCopyOf(message, entry))
+        consumer.alarm('safety:altered-entry-delivered', detail)
+      if (!consumer.ledger.wants(message)) consumer.alarm('safety:filtered-entry-delivered', detail)
+      if (isKnown(message.truncatedAt)) consumer.alarm('safety:truncated-entry-delivered', detail)
+      if (isKnown(message.erasedAt)) consumer.alarm('safety:erased-entry-delivered', detail)
+      if (entry.index < consumer.log.firstIndex) consumer.alarm('safety:deleted-entry-delivered', detail)
     }
   })
 }
 
 function deliversInOrder(service: Service, consumer: Consumer): void {
-  const { ledger, inFlight } = consumer
-  consumer.on('request', ({ messages: [first], life }) => {
-    if (first === undefined || first.truncatedAt !== undefined) return
+  const { ledger } = consumer
+  consumer.on('call', ({ messages, lane, life }) => {
+    const last = messages.at(-1)
+    if (last === undefined || last.truncatedAt !== undefined) return
+    if (consumer.calls.some(other => other.lane === lane)) consumer.alarm('safety:calls-overlap', `${last.key}`)
+    if (messages.some((message, position) => position > 0 && message.index! <= messages[position - 1]!.index!))
+      consumer.alarm('safety:out-of-order', `in the chunk up to ${last.index}`)
 
-    // Each lane reports its own losses, and one whose entries are all deleted no longer has a key.
+    // A lane whose entries were deleted between two runs no longer has a key, and reports its loss by itself.
     const isAwaitingReport = ({ index }: Message) => consumer.isConcurrent && index! < consumer.log.firstIndex
-    const next = ledger.laneOf(first).find(message => ledger.owes(message) && !isAwaitingReport(message))
-    // The event for an entry that was given up can follow the next call.
-    const check = () => life === service.life && ledger.owes(next!)
-    if (next !== undefined && next.index! < first.index!)
-      after(0, () => check() && consumer.alarm('safety:out-of-order', `got ${first.index} before ${next.index}`))
+    const passed = ledger
+      .queueOf(lane)
+      .find(other => other.index! < last.index! && ledger.owes(other) && !messages.includes(other))
+    // The model can learn of a skip or a dead letter just after the next call has begun.
+    if (passed !== undefined && !isAwaitingReport(passed))
+      after(0, () => {
+        if (life === service.life && ledger.owes(passed))
+          consumer.alarm('safety:out-of-order', `got ${last.index} before ${passed.index}`)
+      })
+  })
+}
 
-    if (inFlight.size >= (consumer.plan.options.concurrency ?? 1)) consumer.alarm('safety:too-many-calls')
-    for (const { messages } of inFlight)
-      if (first.key !== undefined && messages[0]?.key === first.key) consumer.alarm('safety:key-overlap', first.key)
+function deliversWholeBatches(consumer: Consumer): void {
+  const { ledger, policy } = consumer
+  consumer.on('call', ({ messages }) => {
+    const last = messages.at(-1)
+    const rest = last?.batch.slice(last.batch.indexOf(last) + 1) ?? []
+    if (rest.some(message => ledger.owes(message))) consumer.alarm('safety:batch-split', `after entry ${last!.index}`)
+  })
+  consumer.on('giveUp', message => {
+    const isYoung = (other: Message) => ledger.owes(other) && !policy.mayHaveExpired(other)
+    consumer.once('call', ({ messages: [first], life }) => {
+      const isRest = first !== undefined && first.batch === message.batch && first.id > message.id
+      if (isRest && isYoung(first) && ledger.settledAt(message) >= consumer.resumedAt)
+        consumer.alarm('safety:batch-split', `before entry ${first.index} in life ${life}`)
+    })
   })
 }
 
 function repeatsNothing(service: Service, consumer: Consumer): void {
-  const { ledger } = consumer
-  function check(message: Message, epoch?: number): void {
-    const outcome = ledger.outcomeOf(message, epoch)
+  const { ledger, policy } = consumer
+  function check(message: Message): void {
+    const outcome = ledger.finalOutcomeOf(message)
     // A range that is reported as lost can include an entry that is in a call.
-    if (outcome !== undefined && outcome !== 'lost')
-      consumer.alarm(`safety:repeat-after-${outcome}`, `entry ${message.index}`)
+    if (outcome === undefined || outcome === 'lost') return
+
+    // The checkpoint cannot pass an entry that was given up before an earlier one, or before the rest of its batch.
+    const wasGivenUpEarlier = outcome !== 'delivered' && ledger.settledAt(message) <= consumer.resumedAt
+    const isYoungerPredecessor = ({ index = Infinity, options }: Message) =>
+      index < message.index! && options.timestamp > message.options.timestamp
+    const mayBeOvertaking = policy.mayHaveExpired(message) && service.model.messages.some(isYoungerPredecessor)
+    if (allows('unorderedTimestamps', wasGivenUpEarlier && !consumer.isConcurrent && mayBeOvertaking)) return
+    const isInUnfinishedBatch = policy.unitOf(message).some(other => ledger.owes(other))
+    if (allows('wholeBatches', wasGivenUpEarlier && isInUnfinishedBatch)) return
+    consumer.alarm(`safety:repeat-after-${outcome}`, `entry ${message.index}`)
   }
 
-  const expiredInRun = new Set<Message>()
-  consumer.on('run', () => expiredInRun.clear())
-  consumer.on('giveUp', (message, error) => {
-    const expiresAfterRestart = isExpiry(error) && !expiredInRun.has(message)
-    if (isExpiry(error)) expiredInRun.add(message)
-    if (!allows('unorderedTimestamps', expiresAfterRestart && service.hasClockSteppedBack)) check(message)
-  })
-  consumer.on('request', ({ messages, epoch }) => {
-    for (const message of messages) check(message, epoch)
-  })
+  consumer.on('giveUp', check)
+  consumer.on('call', ({ messages }) => messages.forEach(check))
 }
 
-function givesUpOnlyWhatFails(service: Service, consumer: Consumer): void {
-  const { wholeBatches, concurrency = 0 } = consumer.plan.options
-  const failedAlone = new Set<Message>()
-  consumer.on('call', ({ messages }) => {
-    // What a stepwise handler has not reached fails with the entry before it.
-    if (wholeBatches || messages.length === 1) for (const message of messages) failedAlone.add(message)
-  })
-  consumer.on('reply', ({ messages }) => messages.length === 1 && failedAlone.add(messages[0]!))
+function deliversNothingExpired(service: Service, consumer: Consumer): void {
+  const { maxAgeMs = Infinity } = consumer.plan.options
+  /** When the latest series of dead letters began and ended. */
+  let letters = { from: -Infinity, until: -Infinity }
+  consumer.on('letter', () => since(letters.until) > SECOND && (letters = { from: clock.now, until: clock.now }))
+  consumer.on('giveUp', () => (letters.until = clock.now))
 
-  consumer.on('giveUp', (message, error) => {
-    if (allows('expiry', isExpiry(error))) return
-    const isInBadBatch = wholeBatches === true || message.id % service.badDecoder.every === 5
-    const isUndecodable = error.code === 'WAL_INVALID_ENTRY' && isInBadBatch
-    if (allows('undecodableEntry', isUndecodable)) return
-    if (!failedAlone.has(message)) consumer.alarm('safety:given-up-untried', `entry ${message.index}`)
-    // The decoder has changed since the call.
-    if (allows('undecodableEntry', service.isUndecodable(message))) return
-
-    const times = consumer.rejectionsInRow
-    times.push(clock.now)
-    const limit = MAX_REJECTIONS_IN_ROW + 1 + concurrency + since(times[0]!) / consumer.maxDelayMs
-    if (times.length > limit && !allows('wholeBatches', wholeBatches === true))
-      consumer.alarm('safety:too-many-rejections', `${times.length} in a row`)
-  })
-}
-
-function expiresExactlyTheOldEntries(service: Service, consumer: Consumer): void {
-  const { maxAgeMs = Infinity, wholeBatches } = consumer.plan.options
-  const DEAD_LETTER_WRITE_MS = 5 * SECOND
-  let expiredAt = -Infinity
-
-  consumer.on('call', ({ startedAt }, entries) => {
+  consumer.on('call', ({ messages, startedAt }) => {
     const now = Date.now()
-    const olderThan = (ageMs: number) => entries.filter(({ timestamp }) => now - timestamp > ageMs)
-    if (olderThan(maxAgeMs + 1).length === 0) return
+    const isOlder = (message: Message, ageMs: number) =>
+      consumer.policy.unitOf(message).every(({ options }) => now - options.timestamp > ageMs)
+    // After a compaction, the entries are read once more between the test of their age and the call.
+    const limitMs = maxAgeMs + 1 + 20 * (service.plan.diskLatencyMs ?? 0)
+    if (!messages.some(message => isOlder(message, limitMs))) return
 
-    // The event for an entry that was given up can follow the next call.
     after(0, () => {
-      const followsWrite = allows('ageAtAttempt', consumer.plan.deadLetter !== undefined && expiredAt >= startedAt)
-      if (followsWrite && allows('fullDisk', service.wasDiskFull())) return
-      const expired = olderThan(maxAgeMs + (followsWrite ? DEAD_LETTER_WRITE_MS : 1))
-      // A batch expires with its newest entry.
-      const mayBeMixed = allows('wholeBatches', wholeBatches === true && expired.length < entries.length)
-      if (expired.length > 0 && !mayBeMixed)
-        consumer.alarm('safety:expired-entry-delivered', `entry ${expired[0]!.index}`)
+      const writeMs = service.wasDiskFull() ? Infinity : since(letters.from) + SECOND
+      const followsLetters = consumer.plan.deadLetter !== undefined && letters.until >= startedAt - SECOND
+      if (!allows('ageAtAttempt', followsLetters && !messages.some(message => isOlder(message, limitMs + writeMs))))
+        consumer.alarm('safety:expired-entry-delivered', `from entry ${messages[0]!.index}`)
     })
   })
-  consumer.on('giveUp', ({ index, timestamp, createdAt }, error) => {
-    if (isExpiry(error)) expiredAt = clock.now
-    // The wall clock can step between the creation of a message and its append.
-    const ageMs = Math.max(Date.now() - timestamp, since(createdAt))
-    if (isExpiry(error) && ageMs < maxAgeMs - 1) consumer.alarm('safety:expired-early', `${index}`)
+}
+
+function storesCompleteDeadLetters(service: Service, consumer: Consumer): void {
+  const { policy, unannounced } = consumer
+  const lastCalls = new Map<Message, { entryId: string; error?: RegExp }>()
+  service.on('open', () => lastCalls.clear())
+  consumer.on('call', ({ messages }, entries, context) => {
+    for (const [position, entry] of entries.entries())
+      lastCalls.set(messages[position]!, { entryId: context.entryId(entry) })
+  })
+  consumer.on('reply', ({ messages }, { status }) => {
+    if (status === 200 || consumer.plan.appends) return
+    const error = new RegExp(status === 0 ? 'handlerTimeoutMs' : `${status}`)
+    for (const message of messages) lastCalls.get(message)!.error = error
+  })
+
+  consumer.on('letter', (message, { entry, ...source }) => {
+    const call = lastCalls.get(message)
+    const entryId = call?.entryId ?? source.entryId.replace(/-\d+$/, `-${message.index}`)
+    const isExpiry = /maxAgeMs/.test(source.error)
+    const mayBeUndecodable = policy.unitOf(message).some(other => service.isUndecodable(other, 0))
+    const hasRightError = isExpiry
+      ? policy.mayHaveExpired(message)
+      : mayBeUndecodable || call?.error?.test(source.error)
+    const expected = { ...source, index: message.index, entryId, consumer: consumer.name }
+    if (!isCopyOf(message, entry) || !isDeepStrictEqual(source, expected) || hasRightError === false)
+      consumer.alarm('safety:wrong-dead-letter', JSON.stringify(source))
+  })
+
+  service.on('caughtUp', () => {
+    for (const [index, count] of unannounced)
+      if (count !== 0) consumer.alarm('safety:dead-letter-events-differ', `by ${count} for entry ${index}`)
   })
 }
 
-function losesOnlyWhatNothingHolds(service: Service, consumer: Consumer): void {
-  const { ledger } = consumer
-  consumer.on('lost', (first, last) => {
-    const range = `${first} to ${last}`
-    const messages = service.model.between(first, last)
-    if (last >= service.wal.firstIndex) consumer.alarm('safety:retained-entry-reported-lost', range)
+function reportsOnlyRealLosses(service: Service, consumer: Consumer): void {
+  const { ledger, policy, isConcurrent } = consumer
+  consumer.on('lost', loss => {
+    const { firstIndex, lastIndex, key } = loss
+    const detail = JSON.stringify(loss)
+    if (lastIndex >= service.wal.firstIndex) consumer.alarm('safety:retained-entry-reported-lost', detail)
+    if (!service.mayLose(consumer, lastIndex)) consumer.alarm('safety:hold-ignored', detail)
 
-    const settled = messages.filter(message => ledger.outcomeOf(message) !== undefined)
-    const hasExpiredOutOfOrder = service.hasClockSteppedBack && consumer.plan.options.maxAgeMs !== undefined
-    const mayOverlap =
-      allows('lostRangeOfOneKey', consumer.isConcurrent) || allows('unorderedTimestamps', hasExpiredOutOfOrder)
-    const isDeliveredInFull = settled.filter(message => ledger.outcomeOf(message) !== 'lost').length > last - first
-    if (mayOverlap ? isDeliveredInFull : settled.length > 0) consumer.alarm('safety:settled-entry-reported-lost', range)
+    const messages = service.model.between(firstIndex, lastIndex)
+    const first = service.model.byIndex.get(firstIndex)
+    if (first === undefined) return
+    const wasRetrying = policy.failures.get(ledger.laneOf(first))?.call.messages[0] === first
+    const mayLackKey = !isConcurrent || !wasRetrying
+    if (key === undefined ? !mayLackKey && first.key !== undefined : !isConcurrent || key !== first.key)
+      consumer.alarm('safety:loss-has-wrong-key', detail)
 
-    if (!consumer.isHeld || allows('manualTruncation', last < service.truncatedBefore)) return
-    if (!allows('dropOldest', service.plan.wal.retention?.whenFull === 'drop-oldest'))
-      consumer.alarm('safety:hold-ignored', range)
-    else if (isCalm(service, consumer) && messages.some(message => ledger.owes(message)))
-      consumer.alarm('safety:dropped-while-all-is-well', range)
+    const outcome = ledger.finalOutcomeOf(first)
+    if (outcome !== undefined && !(isConcurrent && outcome === 'lost') && !policy.mayHaveExpired(first))
+      consumer.alarm('safety:settled-entry-reported-lost', detail)
+    const hasDelivered = messages.some(message => ledger.finalOutcomeOf(message) === 'delivered')
+    if (hasDelivered && !allows('lostRangeOfOneKey', isConcurrent))
+      consumer.alarm('safety:settled-entry-reported-lost', detail)
   })
 }
 
@@ -172,9 +201,11 @@ function skipsNothing(service: Service, consumer: Consumer): void {
     if (next !== undefined && next.index! <= index) consumer.alarm('safety:processed-too-early', `owes ${next.index}`)
   })
 
-  service.on('caughtUp', () => {
-    const [next] = consumer.ledger.heads()
-    if (next !== undefined && consumer.handle?.lagEntries === 0 && since(next.createdAt) > MINUTE)
+  // After a cut, a checkpoint belongs to entries that the log no longer has, until the run has noticed.
+  consumer.on('sample', ({ info, owed: [next] }) => {
+    const isValid = consumer.isRunning && consumer.runStartedAt > service.cutAt && consumer.busy.size === 0
+    if (isValid && next !== undefined && next.index! <= info!.checkpointIndex && since(service.cutAt) > 10 * SECOND)
       consumer.alarm('safety:skipped-silently', `entry ${next.index}`)
   })
+  service.on('rest', () => allows('erasureWithoutHold', consumer.ledger.hasMissedErasedEntry))
 }

@@ -1,0 +1,133 @@
+// The files of the log stay within the limits, and none is deleted without a reason.
+import { basename } from 'node:path/posix'
+import { allows } from '../../exceptions.js'
+import { after, clock, SECOND, since } from '../../time.js'
+import type { Message } from '../model.js'
+import { SAMPLE_INTERVAL_MS } from '../sample.js'
+import type { Service } from '../service.js'
+
+const SEGMENT_FILE = /^\d{16}-(\d{16})\.(wal|idx|keys)$/
+const BLOCK_BYTES = 4096
+const ENTRY_OVERHEAD_BYTES = 100
+/** The rest of `maxBytes` can go to the room that the log keeps for the active segment, a rotation and compression. */
+const LEAST_USED_SHARE = 0.6
+
+export function watchRetention(service: Service): void {
+  deletesOnlyForAReason(service)
+  if (service.plan.wal.retention === undefined) return
+  staysWithinMaxBytes(service)
+  deletesWhatIsDue(service)
+}
+
+const filesOf = ({ disk, directory }: Service) =>
+  disk.fileSystem.listSync(directory).filter(name => SEGMENT_FILE.test(name))
+
+/** The name of each segment file and the range of its entries, oldest first. */
+function segmentsOf(service: Service): { name: string; firstIndex: number; lastIndex: number }[] {
+  const names = filesOf(service).filter(name => name.endsWith('.wal'))
+  const starts = names.sort().map(name => Number(SEGMENT_FILE.exec(name)![1]))
+  return names.map((name, at) => ({ name, firstIndex: starts[at]!, lastIndex: (starts[at + 1] ?? Infinity) - 1 }))
+}
+
+function bytesOnDisk(service: Service): number {
+  const sizeOf = (name: string) => service.disk.fileSystem.contents(`${service.directory}/${name}`).length
+  return filesOf(service).reduce((sum, name) => sum + Math.ceil(sizeOf(name) / BLOCK_BYTES) * BLOCK_BYTES, 0)
+}
+
+const bytesOf = (messages: readonly Message[]) =>
+  messages.reduce((sum, { data }) => sum + data.filler.length + ENTRY_OVERHEAD_BYTES, 0)
+
+function deletesOnlyForAReason(service: Service): void {
+  const { run, model, plan, consumers } = service
+  const { maxBytes = Infinity, maxSegments = Infinity, maxAgeMs = Infinity, ...retention } = plan.wal.retention ?? {}
+  let droppedUpTo = 0
+  service.on('drop', ({ lastIndex }) => (droppedUpTo = lastIndex))
+
+  function needsSpace(): boolean {
+    if (maxBytes === Infinity) return false
+    const from = Math.min(clock.now - SECOND, ...[...service.pending].map(({ startedAt }) => startedAt))
+    const arriving = model.messages.filter(({ storedAt, createdAt }) => (storedAt ?? createdAt) >= from)
+    return bytesOnDisk(service) + bytesOf(arriving) > LEAST_USED_SHARE * maxBytes
+  }
+
+  service.disk.onUnlink = path => {
+    if (!service.isUp || !path.startsWith(`${service.directory}/`) || service.cutAt > clock.now) return
+    const segments = segmentsOf(service)
+    const { firstIndex = 0, lastIndex = -1 } = segments.find(({ name }) => name === basename(path)) ?? {}
+    const messages = model.between(firstIndex, lastIndex)
+    if (messages.length === 0 || lastIndex < service.truncatedBefore) return
+    const detail = `entries ${firstIndex} to ${lastIndex}`
+
+    const mustDrop = retention.whenFull === 'drop-oldest' && (service.wasDiskFull() || needsSpace())
+    const isOld = since(messages.at(-1)!.createdAt) > maxAgeMs
+    const isDue = retention.deleteConsumed || segments.length > maxSegments || isOld || mustDrop || needsSpace()
+    if (!isDue && !allows('trustedDowntime', maxAgeMs < Infinity && service.clockSteppedAt < service.openedAt))
+      run.alarm('retention:deleted-early', `${detail}, of ${bytesOnDisk(service)} bytes`)
+    // A backup cannot stop a deletion that has begun.
+    if ([...service.backups].some(({ startedAt }) => since(startedAt) > SECOND))
+      run.alarm('retention:deleted-under-backup', detail)
+
+    const holder = consumers.find(
+      ({ isHeld, ledger, resumedAt }) => isHeld && since(resumedAt) > SECOND && messages.some(one => ledger.owes(one)),
+    )
+    if (holder === undefined) return
+    if (!allows('dropOldest', mustDrop)) holder.alarm('retention:hold-ignored', detail)
+    if (service.isCalm(holder)) holder.alarm('retention:dropped-while-all-is-well', detail)
+    const { life } = service
+    after(5 * SECOND, () => {
+      if (life === service.life && service.isUp && droppedUpTo < lastIndex) run.alarm('retention:silent-drop', detail)
+    })
+  }
+}
+
+function staysWithinMaxBytes(service: Service): void {
+  const { maxBytes } = service.plan.wal.retention!
+  if (maxBytes === undefined) return
+  let bytesAtOpen = 0
+
+  function check(): void {
+    if (!service.isUp) return
+    const bytes = bytesOnDisk(service)
+    if (bytes <= maxBytes!) return
+    const lastWrite = service.model.byIndex.get(service.wal.lastIndex)?.batch ?? []
+    const excess = bytes - maxBytes! - 3 * BLOCK_BYTES
+    if (allows('fillingWrite', excess <= bytesOf(lastWrite))) return
+    if (!allows('largeAtOpen', bytes <= bytesAtOpen + 3 * BLOCK_BYTES))
+      service.run.alarm('retention:exceeds-max-bytes', `${bytes} bytes`)
+  }
+
+  service.on('open', () => {
+    bytesAtOpen = bytesOnDisk(service)
+    service.wal.on('rotate', check).on('pause', check)
+  })
+  service.on('rest', check)
+}
+
+/** Once nothing holds it, the oldest segment goes if it is consumed, too old, or one too many. */
+function deletesWhatIsDue(service: Service): void {
+  const { plan, consumers, model } = service
+  const { maxSegments, maxAgeMs = Infinity, deleteConsumed } = plan.wal.retention!
+  const rotationMs = maxSegments === undefined ? maxAgeMs / 8 : maxAgeMs
+  // Each of these steps can begin a segment that counts as one with its predecessor.
+  const splits = plan.steps.filter(step => ['restart', 'kill', 'powerLoss', 'compact', 'flipBit'].includes(step.do))
+  const patienceMs =
+    2 * SAMPLE_INTERVAL_MS + 2 * Math.max(0, ...consumers.map(one => one.plan.checkpointIntervalMs ?? 0))
+  let due = { name: '', since: 0 }
+  /** A log without space cannot seal its active segment. */
+  let pausedAt = 0
+
+  service.on('sample', () => {
+    if (service.wal.status !== 'open' || service.wasDiskFull()) pausedAt = clock.now
+    const segments = segmentsOf(service)
+    const { name, firstIndex, lastIndex } = segments[0]!
+    const oldest = model.byIndex.get(firstIndex)
+    const isOld = oldest !== undefined && since(oldest.storedAt!, service.openedAt, pausedAt) > maxAgeMs + rotationMs
+    const isDue = isOld || segments.length > (deleteConsumed ? 1 : (maxSegments ?? Infinity) + splits.length)
+
+    const last = Math.min(lastIndex, service.wal.lastIndex)
+    const isHeld = consumers.some(({ isHeld, handle }) => isHeld && (handle?.checkpointIndex ?? 0) < last)
+    const canDelete = !isHeld && service.backups.size === 0 && pausedAt < clock.now
+    if (!isDue || !canDelete || due.name !== name) due = { name, since: clock.now }
+    else if (since(due.since, service.openedAt) > patienceMs) service.run.alarm('retention:deleted-late', name)
+  })
+}

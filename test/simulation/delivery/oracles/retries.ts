@@ -1,0 +1,176 @@
+// Each call has the entries, and comes no sooner, than the options say. liveness.ts checks that it comes no later.
+import { clock, SECOND, since } from '../../time.js'
+import type { Call, Consumer } from '../consumer.js'
+import type { Lane, Message } from '../model.js'
+import { type Decision, type Failure, isSameChunk, mustRetry } from '../policy.js'
+import type { Service } from '../service.js'
+
+const ENTRY_OVERHEAD_BYTES = 200
+
+const fillerBytes = (messages: readonly Message[]) => messages.reduce((sum, { data }) => sum + data.filler.length, 0)
+
+export function watchRetries(service: Service): void {
+  for (const consumer of service.consumers) {
+    obeysLimits(consumer)
+    obeysDecisions(consumer)
+    obeysBackoff(consumer)
+    obeysRetryAfter(consumer)
+    tellsOnErrorTheTruth(consumer)
+    if (consumer.isConcurrent) sharesSlots(consumer)
+    else chunksGrowBack(consumer)
+    if (consumer.plan.options.lingerMs) lingers(service, consumer)
+  }
+}
+
+function obeysLimits(consumer: Consumer): void {
+  const { chunkMaxEntries = Infinity, chunkMaxBytes = Infinity, concurrency = 1 } = consumer.plan.options
+  consumer.on('call', ({ messages }) => {
+    const isTooLarge =
+      consumer.isConcurrent || messages.length > chunkMaxEntries || fillerBytes(messages) > chunkMaxBytes
+    if (isTooLarge && consumer.policy.countUnits(messages) > 1)
+      consumer.alarm('retries:chunk-too-large', `${messages.length} entries from ${messages[0]!.index}`)
+    if (consumer.calls.length >= concurrency) consumer.alarm('retries:too-many-calls')
+    if (since(consumer.drainedAt) > SECOND) consumer.alarm('retries:call-after-drain')
+  })
+
+  consumer.on('end', work => {
+    if (!('signal' in work)) return
+    const { signal, startedAt } = work as Call
+    const isDue = since(startedAt) > consumer.timeoutMs - 1
+    // Only close() may abort a call sooner, and the handler's own append does not heed the signal.
+    const isEarly =
+      signal.aborted && !isDue && (signal.reason?.code === 'WAL_TIMEOUT' || since(consumer.drainedAt) === 0)
+    const isLate = since(startedAt) > consumer.timeoutMs + 1 && !(consumer.plan.appends && signal.aborted)
+    if (isEarly || isLate) consumer.alarm('retries:wrong-timeout', `after ${since(startedAt)} ms`)
+  })
+}
+
+function obeysDecisions(consumer: Consumer): void {
+  const { policy } = consumer
+  const halves = new WeakSet<Call>()
+
+  function follows(decision: Decision, { call: failed, hasTimedOut }: Failure, call: Call): boolean {
+    const [before, now] = [policy.countUnits(failed.messages), policy.countUnits(call.messages)]
+    const startsAlike = failed.messages[0] === call.messages[0]
+    if (decision === 'stop') return false
+    if (decision === 'skip' || decision === 'dead-letter') return !startsAlike
+    if (decision === 'retry' && !(hasTimedOut && before > 1)) return isSameChunk(failed.messages, call.messages)
+
+    // A chunk that had grown back returns to the size that worked, which can be more than half.
+    halves.add(call)
+    return startsAlike && now >= before >> 1 && now <= (halves.has(failed) ? Math.ceil(before / 2) : before - 1)
+  }
+
+  consumer.on('call', (call, _entries, _context, previous) => {
+    if (previous === undefined || !policy.isIntact(previous.call.messages)) return
+    if (previous.decisions.some(decision => follows(decision, previous, call))) return
+    const detail = `${previous.call.messages.length} entries failed, then ${call.messages.length} from ${call.messages[0]?.index}`
+    consumer.alarm(`retries:${previous.decisions.join('-or-')}-ignored`, detail)
+  })
+}
+
+function obeysBackoff(consumer: Consumer): void {
+  const { policy } = consumer
+  let fullDelaysInRow = 0
+
+  consumer.on('call', ({ messages }, _entries, _context, previous) => {
+    if (previous === undefined || messages.length === 0 || !policy.keepsBackoff(previous, messages)) return
+    const [earliest, latest] = policy.dueAfter(previous)
+    if (clock.now < earliest - 1) consumer.alarm('retries:backoff-ignored', `${earliest - clock.now} ms early`)
+
+    // Keys that retry in lockstep reach a rate limiter in the same order every time, and it admits only the first.
+    const isOneOfMany = [...policy.failures.values()].filter(({ at }) => at > previous.at - 10).length > 2
+    const needsJitter = earliest < latest - SECOND && (consumer.plan.retry?.jitter || isOneOfMany)
+    const isExact = previous.doublings[0] === previous.doublings[1] && policy.isIntact(messages)
+    if (needsJitter && isExact) fullDelaysInRow = Math.abs(clock.now - latest) < 0.01 ? fullDelaysInRow + 1 : 0
+    if (fullDelaysInRow > 20) consumer.alarm('retries:no-jitter')
+  })
+}
+
+function obeysRetryAfter(consumer: Consumer): void {
+  const pauses = new Map<Lane | 'run', Failure>()
+  const scopeOf = (lane: Lane) => (consumer.pausesAsAWhole ? 'run' : lane)
+  const endOf = (pause?: Failure) => (pause ? pause.at + pause.retryAfterMs : 0)
+
+  consumer.on('run', () => pauses.clear())
+  consumer.on('reply', ({ lane }) => {
+    const failure = consumer.policy.failures.get(lane)
+    if (!failure?.retryAfterMs || !(consumer.pausesAsAWhole || mustRetry(failure))) return
+    if (endOf(failure) > endOf(pauses.get(scopeOf(lane)))) pauses.set(scopeOf(lane), failure)
+  })
+  consumer.on('call', ({ lane }) => {
+    const pause = pauses.get(scopeOf(lane))
+    // A call can start at the instant at which the answer to another one arrives.
+    if (pause !== undefined && clock.now > pause.at && clock.now < endOf(pause) - 1)
+      consumer.alarm('retries:retry-after-ignored', `${Math.round(endOf(pause) - clock.now)} ms early`)
+  })
+}
+
+function tellsOnErrorTheTruth(consumer: Consumer): void {
+  const { policy } = consumer
+  let failure: Failure | undefined
+  consumer.on('reply', ({ lane }) => (failure = policy.failures.get(lane)))
+  consumer.on('asked', (_error, entries, { attempt, canSplit = false }) => {
+    if (failure?.at !== clock.now || !policy.isIntact(failure.call.messages) || entries[0]?.bytes) return
+    const { messages } = failure.call
+    const hasEntries = entries.map(({ index }) => index).join() === messages.map(({ index }) => index).join()
+    const hasAttempt = failure.attempt[0] <= attempt && attempt <= failure.attempt[1]
+    if (!hasEntries || !hasAttempt || canSplit !== policy.countUnits(messages) > 1)
+      consumer.alarm('retries:wrong-arguments', `attempt ${attempt} for ${entries.length} from ${entries[0]?.index}`)
+  })
+}
+
+/** Retries get half of the slots, in the order in which they are due. */
+function sharesSlots(consumer: Consumer): void {
+  const { policy } = consumer
+  const retries = new WeakSet<Call>()
+  /** The latest time at which a retry that has had its call became due. */
+  let servedUpTo = -Infinity
+
+  consumer.on('call', (call, _entries, _context, previous) => {
+    if (previous === undefined || !isSameChunk(previous.call.messages, call.messages)) return
+    const running = consumer.calls.filter(other => retries.has(other)).length
+    if (running >= Math.max(1, consumer.plan.options.concurrency! >> 1)) consumer.alarm('retries:too-many-retries')
+    retries.add(call)
+
+    const [earliest, latest] = policy.dueAfter(previous)
+    if (!policy.isIntact(call.messages) || consumer.pausesAsAWhole) return
+    if (latest < servedUpTo - 1) consumer.alarm('retries:retry-overtaken', `entry ${call.messages[0]!.index}`)
+    servedUpTo = Math.max(servedUpTo, earliest)
+  })
+}
+
+/** A chunk that was halved does not stay small once the sink takes everything again. */
+function chunksGrowBack(consumer: Consumer): void {
+  const { plan, policy, ledger } = consumer
+  if (plan.filter || plan.options.chunkMaxEntries === 1 || plan.options.chunkMaxBytes) return
+  let smallCalls = 0
+  consumer.on('reply', ({ messages, lane, startedAt }, { status }) => {
+    const hadBacklog = (ledger.queueOf(lane)[10]?.storedAt ?? Infinity) < startedAt - 10 * SECOND
+    const isSmall = policy.countUnits(messages) === 1 && fillerBytes(messages) < 4000
+    smallCalls = status === 200 && isSmall && hadBacklog ? smallCalls + 1 : 0
+    if (smallCalls > 70) consumer.alarm('retries:chunks-stay-small')
+  })
+}
+
+function lingers(service: Service, consumer: Consumer): void {
+  const { lingerMs, chunkMaxEntries = Infinity, chunkMaxBytes = 1 << 20 } = consumer.plan.options
+  const { retention } = service.plan.wal
+  /** The last call, if it took all that the log had. */
+  let last: { startedAt: number; lastIndex: number } | undefined
+
+  consumer.on('run', () => (last = undefined))
+  consumer.on('reply', (_call, { status }) => status === 200 || (last = undefined))
+  consumer.on('call', ({ startedAt }, { lastIndex }) => {
+    const { committedIndex } = consumer.log
+    if (last !== undefined && since(last.startedAt) < lingerMs! - 1) {
+      const waiting = service.model.messages.filter(({ index = Infinity }) => index > last!.lastIndex)
+      const bytes = fillerBytes(waiting) + waiting.length * ENTRY_OVERHEAD_BYTES
+      const isFull = committedIndex - last.lastIndex >= chunkMaxEntries || bytes >= chunkMaxBytes
+      const mayNeedSpace = retention?.maxBytes !== undefined || service.wasDiskFull(last.startedAt)
+      if (!isFull && !mayNeedSpace && service.cutAt < last.startedAt)
+        consumer.alarm('retries:linger-ignored', `after ${since(last.startedAt)} ms`)
+    }
+    last = lastIndex >= committedIndex ? { startedAt, lastIndex } : undefined
+  })
+}
