@@ -391,7 +391,8 @@ const steps = {
   async failover(log, root) {
     const store = directoryStore(newDirectory(join(root, 'archive')))
     const wal = await open(log)
-    const shipper = keep(await shipWal(wal, store, { logger }))
+    // This shipper logs an error when it is fenced.
+    const shipper = keep(await shipWal(wal, store, { logger: { ...logger, error() {} } }))
     await fill(wal, 1)
     await shipper.flush()
 
