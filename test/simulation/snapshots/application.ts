@@ -8,11 +8,12 @@ import { type Plan, Service, type Step } from './service.js'
 
 function generateStep(random: Random): Step {
   const key = random.pick(...KEYS)
-  const pauseMs = random.pick(0, 0, 1, 5, 300, 300, 6 * SECOND)
+  const pauseMs = random.pick(0, 0, 1, 5, 300, 300, 6 * SECOND, 40 * SECOND)
   const choice = random.below(100)
   if (choice < 45) {
     const beside = random.some(random.pick(0, 0.3, 0.7), ...OPERATIONS)
-    return { pauseMs, do: 'commands', key, count: 1 + random.below(3), events: 10 + random.below(100), beside }
+    const [count, events] = [1 + random.below(3), 10 + random.below(100)]
+    return { pauseMs, do: 'commands', key, count, events, beside, thenQuery: random.maybe(0.3, true) }
   }
   if (choice < 58) return { pauseMs, do: 'query', fault: random.maybe(0.5, ...FAULTS) }
   if (choice < 64) return { pauseMs, do: 'checkpoint' }

@@ -20,8 +20,9 @@ export const KEYS = ['customer-0', 'customer-1', 'supplier-0'] as const
  * - `expect` passes `expectedVersion`, `refuse` throws, and `poison` has an event that `evolve` throws for.
  * - `move` loads every key and appends to two. `total` only loads them. `hang` never returns from its second attempt.
  * - `replace` deletes the key's earlier entries. `append` is no command at all.
+ * - `stamp` has an event whose value is known only once it is stored.
  */
-export const OPERATIONS = ['load', 'expect', 'refuse', 'poison', 'move', 'total', 'hang', 'replace', 'append'] as const
+export const OPERATIONS = ['load', 'expect', 'refuse', 'poison', 'move', 'total', 'hang', 'replace', 'append', 'stamp'] as const
 export type Operation = (typeof OPERATIONS)[number] | 'update'
 
 const MAX_ATTEMPTS = 15
@@ -131,7 +132,8 @@ export class Commands {
     let attempts = 0
     const events = (saw: Read[]): Event[] => {
       if (++attempts > MAX_ATTEMPTS) run.alarm('snapshots:many-attempts', `${operation} ${id}`)
-      return [{ id, n: operation === 'poison' ? -1 : 0, email: `<${id}@example.com>`, saw }, ...rest]
+      const n = operation === 'poison' ? -1 : 0
+      return [{ id, n, email: `<${id}@example.com>`, saw, isStamped: operation === 'stamp' }, ...rest]
     }
 
     try {

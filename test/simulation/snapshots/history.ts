@@ -1,5 +1,5 @@
 // What the log holds according to a plain replay, and the checks that wait for the next one.
-import type { Entry, Wal } from '../../../src/index.js'
+import { type Entry, json, type Wal } from '../../../src/index.js'
 import type { Run } from '../run.js'
 
 /** A state that an operation has seen. Each aggregate of each release has its own `salt`. */
@@ -17,7 +17,15 @@ export interface Event {
   /** The first event of a batch has an address that no other has, and the states that its command has seen. */
   email?: string
   saw?: Read[]
+  isStamped?: boolean
 }
+
+export const encoding = json<Event>({
+  upcast(data, metadata) {
+    const event = data as Event
+    return event.isStamped ? { ...event, n: metadata.checksum % 1000 } : event
+  },
+})
 
 export const nextDigest = (digest: number, { n }: Event, version: number, salt: number) =>
   (digest * 31 + n + version + salt) % 1_000_003

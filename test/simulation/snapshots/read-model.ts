@@ -79,11 +79,16 @@ export class ReadModels {
 
   /** Both workers catch up, and the first is asked twice. */
   async query(fault?: Fault): Promise<void> {
-    this.#fault = fault
+    this.#fault ??= fault
     await Promise.all([...this.#workers, this.#workers[0]!].map(catchUp => this.#catchUp(catchUp)))
   }
 
-  async checkPrefix(): Promise<void> {
+  /** Nothing else may be running. The first query may find that the model must be rebuilt. */
+  async finish(): Promise<void> {
+    this.#fault = undefined
+    await this.query()
+    await this.query()
+
     if (this.#file.committed.stored === undefined) return
     const error = await this.#connect('supplier-')().catch(error => error)
     if (error?.code !== 'WAL_MISMATCH') this.#run.alarm('read-model:other-prefix-accepted')

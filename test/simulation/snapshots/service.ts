@@ -1,11 +1,11 @@
-import { json, openWal, type Wal, type WalError } from '../../../src/index.js'
+import { openWal, type Wal, type WalError } from '../../../src/index.js'
 import { Random } from '../random.js'
 import type { Run, Scenario } from '../run.js'
 import { clock, MINUTE, productTimers, SECOND, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'
 import { Checkpoints } from './checkpoints.js'
 import { Commands, type Operation } from './commands.js'
-import { type Event, History } from './history.js'
+import { type Event, encoding, History } from './history.js'
 import { type FAULTS, ReadModels } from './read-model.js'
 
 /**
@@ -13,7 +13,7 @@ import { type FAULTS, ReadModels } from './read-model.js'
  * `count` is the number of entries that `truncateAfter` and `reset` take back, and that `truncateBefore` leaves.
  */
 export type Step = { pauseMs: number } & (
-  | { do: 'commands'; key: string; count: number; events: number; beside?: Operation[] }
+  | { do: 'commands'; key: string; count: number; events: number; beside?: Operation[]; thenQuery?: true | undefined }
   | { do: 'query'; fault?: (typeof FAULTS)[number] | undefined }
   | { do: 'erase'; key: string }
   | { do: 'truncateAfter' | 'truncateBefore' | 'reset'; count: number }
@@ -87,9 +87,7 @@ export class Service {
 
     await this.#waitForSpace()
     await sleep(MINUTE)
-    // The first query may find that the model must be rebuilt.
-    for (let i = 0; i < 2; i++) await this.#readModels.query()
-    await this.#readModels.checkPrefix()
+    await this.#readModels.finish()
     await this.#commands.loadAll()
     await this.#commands.checkCache()
     await this.#history.audit(this.#wal)
@@ -104,15 +102,15 @@ export class Service {
   async #perform(step: Step): Promise<unknown> {
     switch (step.do) {
       case 'commands': {
-        const commands = this.#commands
-        const updates = Array<Operation>(step.count).fill('update')
-        for (const operation of updates)
-          this.#start(operation, () => commands.perform(operation, step.key, step.events))
-        for (const operation of step.beside ?? []) {
-          const delay = this.#random.maybe(0.6, 0, 1, 4)
-          const perform = () => commands.perform(operation, step.key, 1 + this.#random.below(6))
-          this.#start(operation, () => (delay === undefined ? perform() : sleep(delay).then(perform)))
-        }
+        const [commands, wal] = [this.#commands, this.#wal]
+        const start = (operation: Operation, events: number, delayMs?: number) =>
+          this.#start(operation, async () => {
+            if (delayMs !== undefined) await sleep(delayMs)
+            await commands.perform(operation, step.key, events)
+            if (step.thenQuery && wal === this.#wal) await this.#readModels.query()
+          })
+        for (let i = 0; i < step.count; i++) start('update', step.events)
+        for (const operation of step.beside ?? []) start(operation, this.#random.pick(1, 1, 2, 5), this.#random.maybe(0.6, 0, 1, 4))
         return
       }
       case 'query':
@@ -167,6 +165,8 @@ export class Service {
     const hasCause: Record<string, boolean> = {
       WAL_NO_SPACE: startedAt < this.#resumedAt,
       WAL_BACKPRESSURE: startedAt <= this.#cutUntil,
+      // An update() could not read its stamped event back.
+      WAL_OUTCOME_UNKNOWN: isClosing || startedAt <= this.#cutUntil || this.#hasCompacted,
       WAL_CLOSED: isClosing,
       WAL_TRUNCATED: this.#hasLostHead || this.#hasTruncatedErasure,
     }
@@ -189,7 +189,7 @@ export class Service {
     const { sync, segmentMaxBytes } = this.#plan
     await this.#waitForSpace()
     const { fileSystem } = this.#disk
-    this.#wal = await openWal(LOG, { fileSystem, encoding: json<Event>(), sync, segmentMaxBytes, logger })
+    this.#wal = await openWal(LOG, { fileSystem, encoding, sync, segmentMaxBytes, logger })
   }
 
   async #startApplication(): Promise<number> {
