@@ -22,7 +22,18 @@ export const KEYS = ['customer-0', 'customer-1', 'supplier-0'] as const
  * - `replace` deletes the key's earlier entries. `append` is no command at all.
  * - `stamp` has an event whose value is known only once it is stored.
  */
-export const OPERATIONS = ['load', 'expect', 'refuse', 'poison', 'move', 'total', 'hang', 'replace', 'append', 'stamp'] as const
+export const OPERATIONS = [
+  'load',
+  'expect',
+  'refuse',
+  'poison',
+  'move',
+  'total',
+  'hang',
+  'replace',
+  'append',
+  'stamp',
+] as const
 export type Operation = (typeof OPERATIONS)[number] | 'update'
 
 const MAX_ATTEMPTS = 15

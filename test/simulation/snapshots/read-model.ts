@@ -32,8 +32,8 @@ class DatabaseFile {
   isLocked = false
   /** The first index of the log when a build with `from: 'start'` was ordered. */
   readonly firstIndex: number
-  /** How many truncations may have removed entries that the position covers. */
-  suspectCuts = 0
+  /** Whether a truncation may have removed entries that the position covers. */
+  wasAheadOfCut = false
   hasLostRow = false
 
   constructor(firstIndex: number) {
@@ -50,6 +50,7 @@ export class ReadModels {
   #workers: (() => Promise<void>)[] = []
   #fault: Fault | undefined
   #strikeCount = 0
+  #isCutting = false
 
   constructor(run: Run, history: History, applyMs: number) {
     this.#run = run
@@ -71,10 +72,11 @@ export class ReadModels {
   async cutAfter(index: number, cut: () => Promise<void>): Promise<void> {
     const file = this.#file
     const hasRow = file.committed.rows.some(row => row.index > index)
-    file.suspectCuts++
-    await cut()
+    this.#isCutting = true
+    await cut().finally(() => (this.#isCutting = false))
     file.hasLostRow ||= hasRow
-    if ((indexOf(file.committed) ?? 0) <= index) file.suspectCuts--
+    // A rebuild may have replaced the file meanwhile.
+    for (const each of [file, this.#file]) each.wasAheadOfCut ||= (indexOf(each.committed) ?? 0) > index
   }
 
   /** Both workers catch up, and the first is asked twice. */
@@ -107,7 +109,7 @@ export class ReadModels {
       const isInjected = error === INJECTED || cause === INJECTED || error instanceof TypeError
       if (isInjected && this.#strikeCount > strikeCount) return
       if (code !== 'WAL_TRUNCATED') throw error
-      if (file.suspectCuts === 0 && (lost === 'after' || !lacksEntries()))
+      if (!this.#isCutting && !file.wasAheadOfCut && (lost === 'after' || !lacksEntries()))
         this.#run.alarm('read-model:refused-without-cause', (error as Error).message)
       if (file !== this.#file || wal !== this.#wal) return
       this.#file = new DatabaseFile(wal.firstIndex)

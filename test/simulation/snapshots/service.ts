@@ -110,7 +110,8 @@ export class Service {
             if (step.thenQuery && wal === this.#wal) await this.#readModels.query()
           })
         for (let i = 0; i < step.count; i++) start('update', step.events)
-        for (const operation of step.beside ?? []) start(operation, this.#random.pick(1, 1, 2, 5), this.#random.maybe(0.6, 0, 1, 4))
+        for (const operation of step.beside ?? [])
+          start(operation, this.#random.pick(1, 1, 2, 5), this.#random.maybe(0.6, 0, 1, 4))
         return
       }
       case 'query':
