@@ -1,7 +1,7 @@
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { gunzipSync } from 'node:zlib'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { copyWal } from '../../src/admin/index.js'
 import { followWal, text, type Wal, type WalReader } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
@@ -286,12 +286,15 @@ describe('an uncompressed log above retention.maxBytes that is opened with compr
       kind === 'read' && read === path && position < 500_000 && position + length > 499_000
     fs.failNth(1, { sticky: true, filter: isBad })
     const { wal, clock, warnings } = await setUp({ compression: 'gzip', retention: buffer }, fs)
+    const setTimer = vi.spyOn(clock, 'setTimer')
     const appended = wal.append('late')
     await until(() => {
       clock.advance(100)
       return wal.firstIndex > 1
     })
     expect([await appended, warnings().length >= 3]).toEqual([5001, true])
+    // Nothing else keeps the process alive while the append waits for the third pass.
+    expect(setTimer).toHaveBeenCalledWith(expect.any(Function), 2000, { keepAlive: true })
   })
 
   it('pauses instead of deleting while compression keeps failing', async () => {
