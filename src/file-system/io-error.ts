@@ -13,18 +13,16 @@ export async function withIoErrors<T>(action: string, path: string, work: () => 
 }
 
 /** Converts a system error from opening or reading to a WalError. WalErrors and TypeErrors pass through. */
-export function ioError(action: string, path: string, error: unknown): unknown {
+export function ioError(action: string, path: string, error: unknown, effect = 'nothing was changed'): unknown {
   if (error instanceof WalError || !isError(error) || error.name === 'TypeError') return error
   if (isNoSpace(error)) {
-    const message = `No disk space while ${action} ${path}; nothing was changed. Free some space and try again.`
+    const message = `No disk space while ${action} ${path}; ${effect}. Free some space and try again.`
     return new WalError('WAL_NO_SPACE', message, { cause: error })
   }
   const code = (error as NodeJS.ErrnoException).code
   if (code === 'ERR_ACCESS_DENIED') return permissionModelError(action, path, error)
   const advice = adviceFor(error)
-  return new WalError('WAL_IO', `${error.message} while ${action} ${path}; nothing was changed. ${advice}`, {
-    cause: error,
-  })
+  return new WalError('WAL_IO', `${error.message} while ${action} ${path}; ${effect}. ${advice}`, { cause: error })
 }
 
 function adviceFor(error: NodeJS.ErrnoException): string {
