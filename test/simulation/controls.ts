@@ -206,28 +206,28 @@ export const CONTROLS: readonly Control[] = [
 
   // ---- the pino transport
   {
-    name: 'a refused line is skipped without a witness',
-    file: 'src/pino/refusals.ts',
-    from: 'if (index < this.#witness)',
-    to: 'if (true)',
-    scenario: 'pino-gateway-refuses-everything',
-    alarm: 'safety:line-lost-without-evidence',
-  },
-  {
-    name: 'a process does not learn of the refusals of the one before it',
-    file: 'src/pino/refusals.ts',
-    from: 'this.#suspects = config.suspects',
-    to: '',
-    scenario: 'pino-short-jobs-behind-a-firewall',
-    alarm: 'liveness:short-jobs-blocked',
-  },
-  {
-    name: 'an exit waits for an adopted line that has no witness',
+    name: 'a checkpoint passes refused lines that are not synced',
     file: 'src/pino/forwarder.ts',
-    from: 'sink.isFinal && this.#onStuck()',
+    from: 'beforeCheckpoint: () => refused.sync()',
+    to: 'beforeCheckpoint: undefined',
+    scenario: 'pino-power-fails-while-lines-move',
+    alarm: 'safety:line-lost',
+  },
+  {
+    name: 'an adoption forgets the pauses between passes',
+    file: 'src/pino/spool.ts',
+    from: 'this.#schedules.get(path) ?? { ...NOTHING_PLANNED }',
+    to: '{ ...NOTHING_PLANNED }',
+    scenario: 'pino-refused-lines-are-adopted',
+    alarm: 'work:pass-too-early',
+  },
+  {
+    name: 'refused lines have no limit',
+    file: 'src/pino/spool.ts',
+    from: 'isOwn ? this.maxBytes : undefined',
     to: 'undefined',
-    scenario: 'pino-short-jobs-behind-a-firewall',
-    alarm: 'liveness:short-jobs-wait',
+    scenario: 'pino-buffer-and-refused-lines-fill-up',
+    alarm: 'work:disk',
   },
   {
     name: 'an abandoned buffer is not adopted',
@@ -235,7 +235,7 @@ export const CONTROLS: readonly Control[] = [
     from: 'await this.#adopt(path)',
     to: '',
     scenario: 'pino-gateway-refuses-everything',
-    alarm: 'safety:line-lost-without-evidence',
+    alarm: 'safety:line-lost',
   },
   {
     name: 'an exit stores the oldest lines first until its time is up',
@@ -244,14 +244,6 @@ export const CONTROLS: readonly Control[] = [
     to: 'false',
     scenario: 'pino-burst-on-slow-disk',
     alarm: 'safety:newest-lines-dropped-at-exit',
-  },
-  {
-    name: 'each line that gets 403 needs six attempts',
-    file: 'src/pino/refusals.ts',
-    from: 'if (isForbidden(reason)) this.#forbiddenUpTo',
-    to: 'if (false) this.#forbiddenUpTo',
-    scenario: 'pino-firewall-refuses-old-lines',
-    alarm: 'liveness:new-lines-wait',
   },
 
   // ---- snapshots

@@ -77,11 +77,9 @@ export const EXCEPTIONS = {
   pinoDamage: [SINKS, 'They are skipped, with the later lines that cannot be found without them'],
   pinoUnreadableEnd: [SINKS, 'Lines that give EIO stay until a later line in their buffer can be read'],
   pinoMaxAge: [SINKS, 'Lines that have waited for longer are skipped without a request.'],
-  pinoUnsteadySink: [
-    SINKS,
-    'So does a sink that starts to refuse everything while a refused backlog is being skipped.',
-  ],
-  pinoShortExit: [SINKS, 'needs time for six requests within one process'],
+  pinoLongLine: [SINKS, 'A line exceeds 16 MiB or half of `maxBytes` | The line is skipped'],
+  pinoRepeat: [SINKS, 'Lines can arrive twice after a kill, a failed request, or a full or damaged disk.'],
+  pinoShortExit: [SINKS, 'Finding a refused line can take a dozen requests within one process.'],
   pinoStalledFlush: [SINKS, 'If the buffer cannot be written (see below), it calls back without an error'],
 } as const satisfies Record<string, readonly [file: string, sentence: string]>
 

@@ -1,19 +1,17 @@
 import { Random } from '../random.js'
 import type { Application, Run, Scenario } from '../run.js'
-import { clock, MINUTE, never, SECOND, sleep } from '../time.js'
+import { clock, MINUTE, never, SECOND, since, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'
 import { type Request, serveHttp } from '../world/network.js'
-import { type Reply, Sink } from '../world/sink.js'
-import { checkDelivery, checkExit, checkJobs, checkWork, type Job } from './oracles.js'
+import { type Reply, Sink, type SinkFault } from '../world/sink.js'
+import { DIRECTORY, Directory } from './directory.js'
+import { Line } from './line.js'
+import { DAY, Oracles } from './oracles.js'
 import { generatePlan, type Plan, type Step } from './plan.js'
-import { type Line, Process } from './process.js'
+import { Process } from './process.js'
 
-const DIRECTORY = '/logs'
-/** The last process logs until no other line has been sent for this long. */
-const QUIET_MS = 90 * SECOND
-const MAX_RECOVERY_MS = 30 * MINUTE
-const JOBS = 10
-const UNUSED = { isFlushed: false, arrivals: 1 }
+const MAX_RECOVERY_MS = 60 * MINUTE
+const JOBS = 6
 
 /** The pino transport, without pino and its worker thread. */
 export const pino: Application<Plan> = {
@@ -27,29 +25,33 @@ export const pino: Application<Plan> = {
 }
 
 class World {
-  readonly #plan: Plan
+  readonly #plan: Plan & Scenario
   readonly #run: Run
   readonly #random: Random
   readonly #disk: Disk
-  readonly #sink: Sink
+  readonly #directory: Directory
+  readonly #oracles: Oracles
   readonly #lines: Line[] = []
   readonly #processes: Process[] = []
   /** By their number in the plan. */
   readonly #running = new Map<number, Process>()
-  #peak = 0
-  #requests = 0
-  #newestAccepted = -1
-  #healsAt = 0
-  /** When a process other than the last has had a line sent. */
-  #backlogSentAt = 0
+  readonly #work = { peak: 0, requests: 0, failedMs: 0 }
+  #sink: Sink
 
-  constructor(scenario: Plan & Scenario, run: Run) {
-    this.#plan = scenario
+  constructor(plan: Plan & Scenario, run: Run) {
+    this.#plan = plan
     this.#run = run
-    this.#random = new Random(scenario.seed)
-    this.#disk = new Disk(scenario.seed, scenario.diskLatencyMs ?? 0)
-    this.#sink = new Sink(scenario.sinkLatencyMs ?? 1, scenario.seed)
-    for (const trait of scenario.traits ?? []) this.#sink.add(trait, Infinity)
+    this.#random = new Random(plan.seed)
+    this.#disk = new Disk(plan.seed, plan.diskLatencyMs ?? 0)
+    this.#directory = new Directory(this.#disk, this.#lines, plan.options?.maxBytes)
+    this.#oracles = new Oracles({
+      run,
+      plan,
+      lines: this.#lines,
+      processes: this.#processes,
+      directory: this.#directory,
+    })
+    this.#sink = this.#createSink(plan.traits)
     serveHttp(request => this.#answer(request))
   }
 
@@ -57,49 +59,65 @@ class World {
     for (const step of this.#plan.steps) {
       this.#run.trace(step)
       await this.#take(step)
+      this.#oracles.checkProgress()
+      this.#directory.checkSize(this.#run, this.#directory.buffers().length > 1 ? this.#processes.length : 0)
     }
-
     for (const process of [...this.#running.keys()]) await this.#exit(process)
-    await sleep(Math.max(0, this.#healsAt - clock.now))
-    if (!(await this.#recover())) return
-    if (this.#plan.jobPauseMs !== undefined) {
-      await this.#runJobs(this.#plan.jobPauseMs)
-      if (!(await this.#recover())) return
-    }
+    await sleep(Math.max(0, this.#oracles.healsAt - clock.now))
 
-    const history = {
-      plan: this.#plan,
-      lines: this.#lines,
-      processes: this.#processes,
-      peak: this.#peak,
-      buffers: this.#buffers().length,
-      requests: this.#requests,
-      seconds: clock.now / SECOND,
-    }
-    checkDelivery(this.#run, history)
-    checkWork(this.#run, history)
+    await this.#outlastRefusals()
+    if (this.#plan.jobPauseMs !== undefined) await this.#runJobs(this.#plan.jobPauseMs)
+
+    this.#sink = this.#createSink()
+    await this.#recover()
+    await this.#exit(0)
+    await this.#directory.findUnusable()
+    this.#oracles.checkDelivery()
+    this.#oracles.checkWork(this.#work)
+    this.#directory.checkEmptied(this.#run)
   }
 
-  /** One process must deliver what all the others have left. Resolves to false if it does not come to an end. */
-  async #recover(): Promise<boolean> {
-    const healedAt = (this.#backlogSentAt = clock.now)
-    while (clock.now - this.#backlogSentAt < QUIET_MS || this.#lines.slice(-1).some(line => this.#sink.blocks(line))) {
-      if (clock.now - healedAt > MAX_RECOVERY_MS) {
+  /** Starts one process, and gives it the time to send what all the others have left. */
+  async #recover(): Promise<Process> {
+    await this.#log(0, 1)
+    const process = this.#running.get(0)!
+    while (since(this.#oracles.progressAt, process.startedAt) < MINUTE + 2 * this.#oracles.passMs) {
+      if (since(process.startedAt) > MAX_RECOVERY_MS + 2 * this.#oracles.passMs) {
         this.#run.alarm('liveness:backlog-never-ends')
-        return false
+        break
       }
-      await this.#log(0, 1)
-      await sleep(6 * SECOND)
+      await sleep(10 * SECOND)
+      this.#oracles.checkProgress()
     }
-    await sleep(MINUTE / 2)
-    await this.#exit(0)
+    return process
+  }
 
-    if (this.#lines.at(-1)!.arrivals === 0) this.#run.alarm('liveness:new-lines-wait')
-    return true
+  /** The sink keeps its traits for a while, and is then mended. One process must deliver the refused lines by itself. */
+  async #outlastRefusals(): Promise<void> {
+    const process = await this.#recover()
+    await sleep(this.#plan.refusesForMs ?? 0)
+    this.#oracles.checkPasses(process)
+
+    this.#sink = this.#createSink()
+    const deadline = clock.now + Math.min(since(process.startedAt), DAY) + MINUTE + 2 * this.#oracles.passMs
+    while (this.#oracles.owed().length > 0 && clock.now < deadline) await sleep(10 * SECOND)
+    const isIntact = this.#directory.damagedAt === Infinity
+    if (this.#oracles.owed().length > 0 && isIntact) this.#run.alarm('liveness:refused-lines-stranded')
+
+    // The pauses start at a second again once no refused line is left.
+    if (isIntact && this.#lines.every(line => line.acceptances > 0 || line.refusals.length === 0)) {
+      await sleep(MINUTE)
+      this.#sink.add({ kind: 'refuse' }, clock.now + 2 * SECOND)
+      await this.#log(0, 1)
+      await sleep(25 * SECOND)
+      if (!this.#lines.at(-1)!.hasArrived) this.#run.alarm('liveness:pauses-stay-long')
+    }
+    await this.#exit(0)
   }
 
   /** Two jobs overlap, and each ends with a line that the sink refuses, if there are such. The later ones log good lines. */
   async #runJobs(pauseMs: number): Promise<void> {
+    this.#sink = this.#createSink(this.#plan.traits)
     const isBad = (id: number) => this.#sink.blocks({ id, key: undefined, createdAt: clock.now })
     const every = this.#plan.traits?.find(trait => trait.kind === 'poison')?.every ?? 1
     for (const process of [0, 1]) {
@@ -108,21 +126,21 @@ class World {
     }
     for (const process of [0, 1]) await this.#exit(process)
 
-    const jobs: Job[] = []
-    while (jobs.length < JOBS) {
+    let exitMs = 0
+    for (let job = 0; job < JOBS; job++) {
       await sleep(pauseMs)
-      // The id of a bad line is used up by one that is never logged.
-      if (isBad(this.#lines.length)) this.#lines.push({ ...this.#lines.at(-1)!, id: this.#lines.length, ...UNUSED })
-      await this.#log(0, 1)
-      const startedAt = clock.now
+      await this.#log(0, isBad(this.#lines.length) ? 2 : 1)
       await this.#exit(0)
-      jobs.push({ line: this.#lines.at(-1)!, exitMs: clock.now - startedAt })
+      exitMs = since(this.#processes.at(-1)!.endingAt)
     }
-    checkJobs(this.#run, this.#plan, jobs)
+    this.#oracles.checkJob(this.#lines.at(-1)!, exitMs)
   }
 
   async #take(step: Step): Promise<void> {
-    if (step.kind === 'outage' || step.kind === 'fill') this.#healsAt = Math.max(this.#healsAt, clock.now + step.ms)
+    if (step.kind === 'outage' || step.kind === 'fill') {
+      this.#oracles.healsAt = Math.max(this.#oracles.healsAt, clock.now + step.ms)
+      this.#work.failedMs += step.ms
+    }
     switch (step.kind) {
       case 'log':
         return this.#log(step.process, step.lines, step.padding)
@@ -133,13 +151,16 @@ class World {
       case 'outage':
         return this.#sink.add(step.fault, clock.now + step.ms)
       case 'fill':
+        this.#oracles.onFill()
         return this.#disk.fill(step.freeBytes, clock.now + step.ms)
       case 'damage':
-        return this.#damage(step.what)
+        return this.#directory.damage(step.what, this.#random)
       default:
         for (const process of this.#processes) process.kill()
         this.#running.clear()
-        this.#disk.crash(step.kind, this.#random.below(1000))
+        this.#oracles.onKill()
+        this.#disk.crash(step.kind, this.#random.pick(0, this.#random.below(1000)))
+        this.#directory.watch()
     }
   }
 
@@ -150,75 +171,57 @@ class World {
     const process = new Process(options, this.#disk.fileSystem, this.#run)
     this.#processes.push(process)
     this.#running.set(number, process)
-    this.#peak = Math.max(this.#peak, this.#running.size)
+    this.#work.peak = Math.max(this.#work.peak, this.#running.size)
     return process
   }
 
+  /** The first write ends inside the first line, or inside one of its characters. */
   async #log(number: number, count: number, padding = 0): Promise<void> {
     const writer = this.#running.get(number) ?? this.#start(number)
-    const fields = { writer, key: undefined, createdAt: clock.now, isFlushed: false, arrivals: 0, hasEvidence: false }
-    const lines = Array.from({ length: count }, (_, i) => ({ id: this.#lines.length + i, ...fields }))
+    const lines = Array.from({ length: count }, (_, i) => new Line(this.#lines.length + i, writer, padding))
     this.#lines.push(...lines)
-    await writer.log(lines, padding)
+    const bytes = Buffer.from(lines.map(({ text }) => `${text}\n`).join(''))
+    const cut = bytes.indexOf('é') + this.#random.below(3)
+
+    await writer.write(bytes.subarray(0, cut))
+    const startedAt = clock.now
+    await writer.write(bytes.subarray(cut))
+    this.#oracles.afterWrite(lines, since(startedAt))
   }
 
   async #exit(number: number): Promise<void> {
     const process = this.#running.get(number)
     if (process === undefined) return
 
-    const startedAt = clock.now
     await process.exit()
     this.#running.delete(number)
-    checkExit(this.#run, this.#plan, this.#lines, process, clock.now - startedAt)
+    this.#oracles.afterExit(process)
   }
 
-  // ---- the sink and the disk
+  // ---- the sink
+
+  #createSink(traits: readonly SinkFault[] = []): Sink {
+    const sink = new Sink(this.#plan.sinkLatencyMs ?? 1, this.#plan.seed)
+    for (const trait of traits) sink.add(trait, Infinity)
+    return sink
+  }
 
   async #answer({ options, body, signal }: Request): Promise<Reply> {
     const sender = this.#processes[Number(options.path!.slice(1))]!
     if (sender.hasEnded) return never()
-    const ids = Array.from(String(body).matchAll(/"id":(\d+)/g), ([, id]) => Number(id))
-    const lines = ids.map(id => this.#lines[id]!)
-    const newestAccepted = this.#newestAccepted
-    this.#requests++
+    const texts = String(body).slice(0, -1).split('\n')
+    const lines = texts.map(text => this.#lines[Number.parseInt(text.slice('{"id":'.length), 10)]!)
+    if (lines.some((line, i) => line?.text !== texts[i])) {
+      this.#run.alarm('safety:line-changed')
+      return { status: 200 }
+    }
+    this.#work.requests++
+    this.#oracles.onRequest(lines)
 
     const reply = await this.#sink.request(lines, signal)
-    this.#run.trace(`${options.path} sends ${ids.length} lines from ${ids[0]}:`, reply.status)
-    if (lines[0]!.createdAt < this.#healsAt || lines[0]!.writer.hasEnded) this.#backlogSentAt = clock.now
-    if (reply.status === 200) {
-      for (const line of lines) line.arrivals++
-      this.#newestAccepted = Math.max(this.#newestAccepted, ids.at(-1)!)
-    }
-    if (reply.status === 400 && ids.length === 1 && newestAccepted > ids[0]!) lines[0]!.hasEvidence = true
-
+    this.#run.trace(`${options.path} sends ${lines.length} lines from ${lines[0]!.id}:`, reply.status)
+    this.#oracles.onReply(sender, lines, reply)
     if (sender.hasEnded) return never()
-    return reply.status === 400 && this.#plan.forbids ? { status: 403 } : reply
-  }
-
-  #buffers(): string[] {
-    const { fileSystem } = this.#disk
-    if (!fileSystem.listSync('/').includes(DIRECTORY.slice(1))) return []
-    const others = fileSystem.listSync(DIRECTORY).filter(name => name.startsWith('buffer-'))
-    return [DIRECTORY, ...others.map(name => `${DIRECTORY}/${name}`)]
-  }
-
-  #damage(what: 'bit' | 'sector' | 'checkpoint'): void {
-    const { fileSystem } = this.#disk
-    const buffer = this.#random.pick(...this.#buffers())
-    if (buffer === undefined) return
-    const names = fileSystem.listSync(buffer)
-
-    if (what === 'checkpoint') {
-      if (names.includes('consumers')) fileSystem.place(`${buffer}/consumers/http`, Buffer.alloc(8192, 0xff))
-      return
-    }
-    const segment = this.#random.pick(...names.filter(name => name.endsWith('.wal')))
-    if (segment === undefined) return
-    const place = {
-      path: `${buffer}/${segment}`,
-      bytesBeforeEnd: 1 + this.#random.below(this.#random.pick(500, 100_000)),
-    }
-    if (what === 'bit') this.#disk.flipBit(place)
-    else this.#disk.breakSector(place, Infinity)
+    return reply.status === 400 ? { status: this.#plan.refusesWith ?? 400 } : reply
   }
 }

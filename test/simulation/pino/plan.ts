@@ -8,11 +8,13 @@ export interface Plan {
   options?: Omit<PinoTransportOptions, 'directory' | 'url'>
   diskLatencyMs?: number | undefined
   sinkLatencyMs?: number | undefined
-  /** The sink refuses with 403 instead of 400, like a firewall. */
-  forbids?: boolean | undefined
-  /** Faults that the sink has for the whole run. */
+  /** The status of a refusal, instead of 400. */
+  refusesWith?: number | undefined
+  /** Faults that the sink has until it is mended at the end. */
   traits?: SinkFault[]
   steps: Step[]
+  /** How long the sink keeps its traits after one process has sent the backlog. */
+  refusesForMs?: number | undefined
   /** Once everything is delivered, short jobs run with this pause between them. */
   jobPauseMs?: number | undefined
 }
@@ -30,7 +32,7 @@ export type Step =
 
 export function generatePlan(random: Random): Plan {
   const options = {
-    maxBytes: random.maybe(0.25, 65_536, 1 << 20),
+    maxBytes: random.maybe(0.35, 1 << 18, 1 << 20),
     lingerMs: random.maybe(0.3, 1, 5 * SECOND),
     exitTimeoutMs: random.maybe(0.4, 0, 5 * SECOND, MINUTE),
     maxAgeMs: random.maybe(0.15, 30 * SECOND, 3 * MINUTE),
@@ -38,7 +40,7 @@ export function generatePlan(random: Random): Plan {
     handlerTimeoutMs: random.maybe(0.3, 2 * SECOND),
   }
   const traits = random.some(
-    0.2,
+    0.3,
     { kind: 'poison', every: random.pick(7, 50) },
     { kind: 'age', olderThanMs: random.pick(MINUTE, 2 * MINUTE) },
     { kind: 'size', maxEntries: random.pick(5, 40), status: random.pick(413, 400) },
@@ -50,10 +52,11 @@ export function generatePlan(random: Random): Plan {
   const step = (): Step => {
     const process = random.below(processes)
     const kind = random.pick('log', 'log', 'log', 'wait', 'wait', 'outage', 'exit', ...troubles)
-    const ms = random.pick(100, 2 * SECOND, 20 * SECOND, 150 * SECOND)
+    const ms = random.pick(100, 700, 2 * SECOND, 40 * SECOND, 150 * SECOND)
     switch (kind) {
       case 'log':
-        return { kind, process, lines: random.pick(1, 3, 20, 150), padding: random.maybe(0.3, 200, 1000) }
+        if (random.chance(0.03)) return { kind, process, lines: 1, padding: 600_000 }
+        return { kind, process, lines: random.pick(1, 3, 20, 100), padding: random.maybe(0.4, 200, 3000) }
       case 'exit':
         return { kind, process }
       case 'wait':
@@ -73,17 +76,19 @@ export function generatePlan(random: Random): Plan {
     options,
     diskLatencyMs: random.maybe(0.5, 0.2, 5, 5, 50),
     sinkLatencyMs: random.pick(1, 30, 300),
-    forbids: random.maybe(0.25, true),
+    refusesWith: random.maybe(0.4, 403, 413, 422),
     traits,
     steps: Array.from({ length: 5 + random.below(25) }, step),
-    jobPauseMs: random.maybe(0.5, 1, 2 * SECOND, MINUTE),
+    refusesForMs: random.maybe(0.3, 5 * MINUTE),
+    jobPauseMs: random.maybe(0.3, 1, 2 * SECOND, MINUTE),
   }
 }
 
 function outage(random: Random): SinkFault {
   return random.pick(
     { kind: 'down' },
-    { kind: 'down' },
+    { kind: 'down', status: random.pick(401, 404, 500) },
+    { kind: 'store-then-fail', probability: 0.6 },
     { kind: 'refuse' },
     { kind: 'refuse' },
     { kind: 'hang' },

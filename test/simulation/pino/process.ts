@@ -3,28 +3,21 @@ import type { FileSystem } from '../../../src/file-system/types.js'
 import type { PinoTransportOptions } from '../../../src/pino/index.js'
 import { startTransport } from '../../../src/pino/transport.js'
 import { type Clock, systemClock } from '../../../src/util/clock.js'
-import { allows } from '../exceptions.js'
 import type { Run } from '../run.js'
-import { SECOND, clock as time } from '../time.js'
-import type { Item } from '../world/sink.js'
-
-/** A log line, and what has happened to it. */
-export interface Line extends Item {
-  readonly writer: Process
-  /** Whether `flush()` has promised that it is on disk. */
-  isFlushed: boolean
-  arrivals: number
-  /** Whether the sink has refused it alone, after accepting a later line. */
-  hasEvidence: boolean
-}
+import { MINUTE, since, clock as time } from '../time.js'
 
 /** A process with a transport. It writes as pino does: one chunk at a time, and it ends the stream at exit. */
 export class Process {
   readonly reports: string[] = []
+  readonly startedAt = time.now
+  /** When it began to exit, or was killed. */
+  endingAt = Infinity
   /** An ended process prints nothing and gets no more responses. */
   hasEnded = false
+  /** Since the sink last accepted or refused a request with its own new lines: the answers that were other failures. */
+  failures = 0
   #isKilled = false
-  readonly #run: Run
+  readonly #reportedAt = new Map<string, number>()
   readonly #stream: Promise<Writable>
 
   constructor(options: PinoTransportOptions, fileSystem: FileSystem, run: Run) {
@@ -32,12 +25,17 @@ export class Process {
       ...systemClock,
       setTimer: (callback, delayMs) => systemClock.setTimer(() => this.#isKilled || callback(), delayMs),
     }
-    const print = (line: string) => {
+    const print = (report: string) => {
       if (this.hasEnded) return
-      run.trace(options.url, line)
-      this.reports.push(line)
+      run.trace(options.url, report)
+      this.reports.push(report)
+
+      const [kind] = /^walrus-wal\/pino: [^(:]*[^(: ]/.exec(report)!
+      const isTooSoon = since(this.#reportedAt.get(kind) ?? -Infinity) < MINUTE - 1 && this.endingAt === Infinity
+      if (isTooSoon) run.alarm('work:reports', report)
+      if (report.includes('different origins')) run.alarm('health:false-report-of-origins')
+      this.#reportedAt.set(kind, time.now)
     }
-    this.#run = run
     this.#stream = startTransport(options, { clock, fileSystem, print })
   }
 
@@ -45,24 +43,26 @@ export class Process {
     return this.reports.some(report => problem.test(report))
   }
 
-  async log(lines: readonly Line[], padding: number): Promise<void> {
-    const text = lines.map(({ id }) => `${JSON.stringify({ id, padding: 'x'.repeat(padding) })}\n`).join('')
-    const stream = await this.#stream
-    const startedAt = time.now
-    await new Promise(resolve => stream.write(text, resolve))
-    if (time.now - startedAt >= 9 * SECOND) this.#run.alarm('liveness:pino-gives-up-on-a-write')
+  /** The sum of the lines in the reports whose message matches. */
+  count(problem: RegExp): number {
+    const counts = this.reports.map(report => /^(.*?) \((\d+) lines?\)/.exec(report))
+    return counts.reduce((sum, match) => sum + (match !== null && problem.test(match[1]!) ? Number(match[2]) : 0), 0)
+  }
 
-    const isStalled = allows('pinoStalledFlush', this.hasReported(/cannot store lines/))
-    for (const line of lines) line.isFlushed = !isStalled
+  async write(chunk: string | Buffer): Promise<void> {
+    const stream = await this.#stream
+    await new Promise(resolve => stream.write(chunk, resolve))
   }
 
   async exit(): Promise<void> {
     const stream = await this.#stream
+    this.endingAt = time.now
     await new Promise(resolve => stream.end().once('close', resolve))
     this.hasEnded = true
   }
 
   kill(): void {
+    this.endingAt = Math.min(this.endingAt, time.now)
     this.hasEnded = this.#isKilled = true
   }
 }
