@@ -4,9 +4,9 @@ import type { SharedWal } from '../../../src/shared/index.js'
 import { shareWith } from '../../../src/shared/share.js'
 import { allows } from '../exceptions.js'
 import { type Run, withoutValues } from '../run.js'
-import { clock, MINUTE, never, sleep } from '../time.js'
+import { after, clock, MINUTE, never, sleep } from '../time.js'
 import { type Machine, Process } from '../world/processes.js'
-import type { Event, History } from './history.js'
+import { type Event, FAULTS, type History } from './history.js'
 
 const DIRECTORY = '/service'
 export const TRIGGER_KEY = 'trigger'
@@ -26,6 +26,8 @@ export class Member {
   readonly #history: History
   readonly #run: Run
   #warnedAt = -Infinity
+  /** When the first function of this turn of the event loop started. */
+  #turnStartedAt: number | undefined
 
   constructor(number: number, machine: Machine, history: History, run: Run) {
     this.number = number
@@ -82,6 +84,7 @@ export class Member {
       if (waitedMs > (2 * timeoutMs) / 3 && !allows('waitCountsFromSending', hasBlockedCaller || hasFrozenGreeting))
         this.#run.alarm('safety:late-start', `call ${id} after ${waitedMs} ms`)
 
+      this.#checkEventLoop()
       call.startedAt = clock.now
       lastIds.set(call.caller, id)
       this.running.set(id, clock.now)
@@ -96,6 +99,16 @@ export class Member {
       }
     }
     return { book }
+  }
+
+  /** An owner whose functions compute must let its event loop turn, or it could neither commit nor answer. */
+  #checkEventLoop(): void {
+    const history = this.#history
+    if (this.#turnStartedAt === undefined) after(0, () => (this.#turnStartedAt = undefined))
+    this.#turnStartedAt ??= clock.now
+    const isBlocked = clock.now - this.#turnStartedAt > history.plan.timeoutMs / 5
+    if (isBlocked && history.plan.work === 'computing' && !history.had(FAULTS, 0, clock.now))
+      this.#run.alarm('liveness:event-loop-blocked')
   }
 
   /** A command is refused only after a third of the timeout, not counting the time for which the disk was full. */

@@ -1,4 +1,5 @@
 // A snapshotStore() beside the log. The world knows which of its files are usable, and so which one must be loaded or kept.
+import { basename } from 'node:path'
 import { type SnapshotStore, snapshotStore, type Wal } from '../../../src/index.js'
 import type { Run } from '../run.js'
 import { sleep } from '../time.js'
@@ -45,13 +46,14 @@ export class Checkpoints {
     const [index, state] = [wal.committedIndex, ++this.#count]
     const saving = this.#store.save(wal, index, state).then(({ path }) => {
       if (wal.durableIndex < index) this.#run.alarm('checkpoints:ahead-of-log')
+      if (!this.#disk.fileSystem.crashImage({ seed: 0 }).listSync(DIRECTORY).includes(basename(path)))
+        this.#run.alarm('checkpoints:not-durable')
       return path
     })
     const [path] = await Promise.all([saving, sleep(100).then(() => wal.sync())])
     this.#saved.unshift({ path, index, state, revision: this.#revision, isLost: false })
     this.#saved.sort((a, b) => b.index - a.index)
-    // Otherwise, pruning would sync the directory before any crash can show that save() has not.
-    if (state % 3 !== 1) await this.#prune()
+    await this.#prune()
   }
 
   async #prune(): Promise<void> {
