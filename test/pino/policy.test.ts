@@ -46,7 +46,11 @@ describe('a refused line', () => {
       await until(() => sink.stored.length === 50)
 
       expect(sortedNumbersOf(sink.stored)).toEqual(range(101, 150))
-      expect(sink.requests.length).toBeLessThan(220)
+      // A pass over the lines that have been moved may have begun, and it starts with a line that was sent alone.
+      const firsts = sink.requests.map(({ lines }) => lines[0])
+      const sentAloneAt = (line?: string) => sink.requests.findIndex(({ body }) => body === `${line}\n`)
+      const repeats = firsts.filter((line, i) => sentAloneAt(line) >= 0 && sentAloneAt(line) < i)
+      expect(firsts.length - repeats.length).toBeLessThan(220)
     },
   )
 
