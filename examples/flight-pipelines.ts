@@ -1,5 +1,5 @@
 // The pipelines of docs/guides/stream-processing.md. 17-stream-processing.ts runs them.
-import { bufferCount, concatWith, defer, map, NEVER, scan, switchMap } from 'rxjs'
+import { bufferCount, concatMap, concatWith, defer, map, NEVER, scan, switchMap } from 'rxjs'
 import type { Entry, Wal } from 'walrus-wal'
 import { appendTo, observe } from 'walrus-wal/rxjs'
 
@@ -118,6 +118,22 @@ export function withWeather(flights: Wal<Flight>, weather: Wal<Weather>, out: Wa
       }
       return observe(flights, { from: last.index + 1, project })
     }),
+    appendTo(out),
+  )
+}
+
+export function checkedDelay(flights: Wal<Flight>, out: Wal<Total & { id: string }>) {
+  return lastResult(out, { index: 0, delay: 0, id: '' }).pipe(
+    concatMap(async ({ id, ...last }) => {
+      if (last.index === 0 || id === (await flights.entryId(last.index))) return last
+      throw new Error('The input has changed. Compute the results again into a new log.')
+    }),
+    switchMap(last =>
+      observe(flights, { from: last.index + 1 }).pipe(
+        scan((total, { index, data }) => ({ index, delay: total.delay + data.delay }), last),
+      ),
+    ),
+    concatMap(async total => ({ ...total, id: await flights.entryId(total.index) })),
     appendTo(out),
   )
 }

@@ -1,9 +1,11 @@
 // Runs the pipelines of docs/guides/stream-processing.md through kills and shutdowns.
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
+import { firstValueFrom } from 'rxjs'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { followWal, json, openWal } from 'walrus-wal'
 import {
+  checkedDelay,
   type DailyDelay,
   delayPerDay,
   delayPerHundred,
@@ -144,4 +146,19 @@ it('leaves out a flight whose day is closed, also after a restart', async () => 
   await runUntil(1, [1, 25, 2, 26, 3])
   await runUntil(2, [4, 50])
   expect((await out.replay().toArray()).map(({ data }) => data.delay)).toEqual([1 + 2, 25 + 26])
+})
+
+it('resumes a checked pipeline after a restart, but not after its input has changed', async () => {
+  const directory = newDirectory()
+  await using out = await open<Total & { id: string }>(directory, 'out')
+  async function addFlight(delay: number, keep?: number) {
+    await using flights = await open<Flight>(directory, 'flights')
+    if (keep !== undefined) await flights.truncateAfter(keep)
+    await flights.append({ origin: 'SEA', scheduled: 0, departed: 0, delay })
+    return (await firstValueFrom(checkedDelay(flights, out))).data.delay
+  }
+  expect([await addFlight(1), await addFlight(2)]).toEqual([1, 3])
+  await expect(addFlight(4, 1)).rejects.toThrow('The input has changed')
+  await expect(addFlight(8, 0)).rejects.toMatchObject({ code: 'WAL_INDEX_OUT_OF_RANGE' })
+  expect(out.lastIndex).toBe(2)
 })
