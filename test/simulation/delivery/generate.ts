@@ -82,7 +82,6 @@ class Generator {
     const deadLetter = random.maybe(policy === 'dead-letter' ? 1 : isCrowd ? 0 : 0.6, ...DEAD_LETTERS)
     const retry = {
       attempts: random.maybe(isPersistent ? 0 : 0.3, 1, 3, 4),
-      // biome-ignore lint/suspicious/noThenProperty: the name of the option
       then: random.maybe(isPersistent ? 0 : 0.3, 'skip', 'stop', deadLetter && 'dead-letter'),
       minDelayMs: random.maybe(0.3, SECOND, 5 * SECOND),
       maxDelayMs: random.maybe(0.6, 5 * SECOND, 30 * SECOND, MINUTE),

@@ -114,6 +114,11 @@ export class Service extends EventEmitter<ServiceEvents> {
     return at < this.disk.fullUntil + SPACE_RETRY_MS
   }
 
+  /** How long it can take to read some entries from the log. */
+  get readMs(): number {
+    return 50 + 150 * (this.plan.diskLatencyMs ?? 0)
+  }
+
   get damagedUntil(): number {
     return Math.max(-Infinity, ...this.damages.map(({ until }) => until))
   }
@@ -211,6 +216,7 @@ export class Service extends EventEmitter<ServiceEvents> {
     }
 
     this.wal.on('pause', () => run.trace('log paused')).on('resume', () => run.trace('log resumed'))
+    this.wal.on('rotate', ({ opened }) => run.trace('log rotated at', opened.firstIndex))
     this.wal.on('drop', drop => {
       run.trace('log dropped', drop)
       this.emit('drop', drop)

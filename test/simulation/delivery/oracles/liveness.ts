@@ -71,7 +71,7 @@ function pausesOnlyForAHolder(service: Service): void {
 function callsWhenDue(service: Service, consumer: Consumer): void {
   const { plan, policy, ledger, busy } = consumer
   const { concurrency = 1, lingerMs = 0, chunkMaxEntries = Infinity, maxAgeMs = Infinity } = plan.options
-  const readMs = 50 + 150 * (service.plan.diskLatencyMs ?? 0) + (plan.isOnFollower ? 2 * FOLLOWER_POLL_MS : 0)
+  const readMs = service.readMs + (plan.isOnFollower ? 2 * FOLLOWER_POLL_MS : 0)
   const excuses = new Excuses()
   /** By lane, the time until which it has a reason to wait. What is under `undefined` applies to all. */
   const waits = new Map<Lane | undefined, number>()

@@ -16,7 +16,7 @@ export function watchRetries(service: Service): void {
     obeysBackoff(consumer)
     obeysRetryAfter(consumer)
     tellsOnErrorTheTruth(consumer)
-    if (consumer.isConcurrent) sharesSlots(consumer)
+    if (consumer.isConcurrent) sharesSlots(service, consumer)
     else chunksGrowBack(consumer)
     if (consumer.plan.options.lingerMs) lingers(service, consumer)
   }
@@ -121,7 +121,7 @@ function tellsOnErrorTheTruth(consumer: Consumer): void {
 }
 
 /** Retries get half of the slots, in the order in which they are due. */
-function sharesSlots(consumer: Consumer): void {
+function sharesSlots(service: Service, consumer: Consumer): void {
   const { policy } = consumer
   const retries = new WeakSet<Call>()
   /** The latest time at which a retry that has had its call became due. */
@@ -135,7 +135,7 @@ function sharesSlots(consumer: Consumer): void {
 
     const [earliest, latest] = policy.dueAfter(previous)
     if (!policy.isIntact(call.messages) || consumer.pausesAsAWhole) return
-    if (latest < servedUpTo - 1) consumer.alarm('retries:retry-overtaken', `entry ${call.messages[0]!.index}`)
+    if (latest < servedUpTo - service.readMs) consumer.alarm('retries:retry-overtaken', `entry ${call.messages[0]!.index}`)
     servedUpTo = Math.max(servedUpTo, earliest)
   })
 }

@@ -125,7 +125,7 @@ function deliversNothingExpired(service: Service, consumer: Consumer): void {
     const isOlder = (message: Message, ageMs: number) =>
       consumer.policy.unitOf(message).every(({ options }) => now - options.timestamp > ageMs)
     // After a compaction, the entries are read once more between the test of their age and the call.
-    const limitMs = maxAgeMs + 1 + 20 * (service.plan.diskLatencyMs ?? 0)
+    const limitMs = maxAgeMs + service.readMs
     if (!messages.some(message => isOlder(message, limitMs))) return
 
     after(0, () => {
