@@ -87,7 +87,7 @@ export type ExceptionName = keyof typeof EXCEPTIONS
 
 /** In how many runs each exception has excused something. */
 export const uses = new Map<string, number>(Object.keys(EXCEPTIONS).map(name => [name, 0]))
-/** Other numbers that tell how much the oracles have judged. */
+/** What the stall oracle has made of the samples that had deliverable entries. */
 export const tallies = new Map<string, number>()
 const usedInRun = new Set<ExceptionName>()
 
@@ -110,9 +110,11 @@ export function allows(exception: ExceptionName, condition: boolean): boolean {
 export class Excuses {
   readonly #notedAt = new Map<ExceptionName, number>()
 
-  note(exception: ExceptionName, condition: boolean): boolean {
-    if (condition) this.#notedAt.set(exception, clock.now)
-    return condition
+  /** Returns the first that applies now. */
+  note(conditions: Partial<Record<ExceptionName, boolean>>): ExceptionName | undefined {
+    const applying = (Object.keys(conditions) as ExceptionName[]).filter(exception => conditions[exception])
+    for (const exception of applying) this.#notedAt.set(exception, clock.now)
+    return applying[0]
   }
 
   /** Whether one of them has applied within this time. */

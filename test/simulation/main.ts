@@ -91,8 +91,12 @@ const [hours, cpuSeconds] = [simulatedMs / (60 * MINUTE), (user + system) / 1e6]
 const source = files.length > 0 ? '' : ` from seed ${firstSeed}`
 console.log(`${runs} runs${source}, ${failures} with alarms: ${hours} simulated hours in ${cpuSeconds} s of CPU`)
 if (runs > 1) {
-  const list = [...uses].sort(([, a], [, b]) => b - a).map(([name, count]) => `${name} ${count}`)
-  console.log(`Runs in which each exception excused something: ${list.join(', ')}`)
-  for (const [name, count] of tallies) console.log(`${name}: ${count}`)
+  const list = (counts: Map<string, number>) =>
+    [...counts]
+      .sort(([, a], [, b]) => b - a)
+      .map(([name, count]) => `${name} ${count}`)
+      .join(', ')
+  console.log(`Runs in which each exception excused something: ${list(uses)}`)
+  console.log(`Samples with deliverable entries, for the stall oracle: ${list(tallies)}`)
 }
 process.exitCode = failures === 0 ? 0 : 1

@@ -70,6 +70,8 @@ interface ConsumerEvents {
   lost: [loss: Loss]
   /** The run has rejected. */
   failure: [error: WalError]
+  /** The product says that it has stored a checkpoint. */
+  checkpoint: []
   drainTimeout: [startedAt: number]
   /** `waitForProcessed()` has resolved. */
   processed: [index: number]
@@ -207,6 +209,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
     })
     const { life } = this.#service
     const isAlive = () => life === this.#service.life
+    handle.on('checkpoint', () => this.emit('checkpoint'))
     handle.on('skip', ({ index }) => isAlive() && this.#skipped(index))
     handle.on('deadLetter', ({ index }) => isAlive() && unannounced.set(index, (unannounced.get(index) ?? 0) - 1))
 

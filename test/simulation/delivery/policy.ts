@@ -178,7 +178,7 @@ export class Policy {
   /** A backoff passes to the next entries if those that failed are gone, unless the lane was empty in between. */
   keepsBackoff(failure: Failure, [first]: readonly Message[]): boolean {
     const { isConcurrent, plan } = this.#consumer
-    const hadBacklog = !isConcurrent && !plan.isOnFollower && first!.storedAt! < failure.at
+    const hadBacklog = !isConcurrent && !plan.isOnFollower && !plan.filter && first!.storedAt! < failure.at
     return mustRetry(failure) && (hadBacklog || failure.call.messages.includes(first!))
   }
 

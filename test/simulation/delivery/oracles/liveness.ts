@@ -31,7 +31,7 @@ function everyCallSettles(service: Service): void {
   const excuses = new Excuses()
   function check(): void {
     after(SAMPLE_INTERVAL_MS, check)
-    excuses.note('pausedLog', service.wal?.status === 'paused')
+    excuses.note({ pausedLog: service.wal?.status === 'paused' })
     for (const { name, startedAt } of service.pending) {
       const isLate = since(startedAt, service.disk.fullUntil) > CALL_TIMEOUT_MS
       if (isLate && (name === 'close' || !excuses.cover(CALL_TIMEOUT_MS)))
@@ -54,9 +54,11 @@ function pausesOnlyForAHolder(service: Service): void {
     const hasHolder = service.wal
       .consumers()
       .some(({ name, lagEntries }) => service.consumer(name).isHeld && lagEntries)
-    excuses.note('pausedLog', hasHolder && service.plan.wal.retention?.whenFull !== 'drop-oldest')
-    excuses.note('fullDisk', service.disk.fullUntil > clock.now)
-    excuses.note('backupHoldsSpace', service.backups.size > 0)
+    excuses.note({
+      pausedLog: hasHolder && service.plan.wal.retention?.whenFull !== 'drop-oldest',
+      fullDisk: service.disk.fullUntil > clock.now,
+      backupHoldsSpace: service.backups.size > 0,
+    })
     if (since(openAt, service.openedAt) > PATIENCE_MS && !excuses.cover(PATIENCE_MS))
       run.alarm('liveness:paused-without-holder', reasons[0])
   })
@@ -103,19 +105,18 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
   function dueAt(message: Message): number {
     const lane = ledger.laneOf(message)
     const failure = policy.failures.get(lane)
-    const isFull = ledger.queueOf(lane).filter(({ storedAt }) => since(storedAt!) > readMs).length >= chunkMaxEntries
+    const isFull = since(ledger.queueOf(lane)[chunkMaxEntries - 1]?.storedAt ?? Infinity) > readMs
     const isRetry = failure !== undefined && policy.isIntact(failure.call.messages)
-    // A filter causes empty calls, which forwardToHttp() does not show.
-    const lingersFrom = plan.filter ? Math.max(calledAt, message.storedAt!) : calledAt
-    return Math.max(
+    const readyAt = Math.max(
       message.storedAt!,
       consumer.resumedAt,
       waits.get(lane) ?? 0,
       waits.get(undefined) ?? 0,
       failure ? policy.dueAfter(failure)[1] : 0,
       failing.has(lane) ? retrySlotsFullAt : 0,
-      isRetry || isFull ? 0 : lingersFrom + lingerMs,
     )
+    // A filter can cause an empty call at any time, which forwardToHttp() does not show.
+    return isRetry || isFull ? readyAt : Math.max(readyAt, (plan.filter ? readyAt : calledAt) + lingerMs)
   }
 
   function check(name: string, message: Message, dueAt: number): void {
@@ -133,7 +134,7 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
   })
 
   consumer.on('sample', ({ owed }) => {
-    excuses.note('keyLimit', mayBeAtKeyLimit(consumer, owed))
+    excuses.note({ keyLimit: mayBeAtKeyLimit(consumer, owed) })
     if (!consumer.isRunning || busy.size > 0) return
     for (const message of owed) check('call-is-missing', message, dueAt(message))
 
@@ -171,23 +172,27 @@ function neverStalls(service: Service, consumer: Consumer): void {
   consumer.on('sample', sample => {
     const deliverable = sample.owed.filter(message => !sink.blocks(message))
     if (deliverable.length === 0) return void progress()
+    if (consumer.handle === undefined) {
+      progress()
+      return tally('not running')
+    }
+    if (since(progressAt) < SAMPLE_INTERVAL_MS) return tally('judged')
 
     const { calls } = consumer
     const hanging = calls.filter(({ messages }) => sink.hangs(messages)).length
     const isRateShared = consumer.isConcurrent && sink.has('rate') && deliverable.length < sample.owed.length
-    const isExcused = [
-      consumer.handle === undefined && progress(),
-      excuses.note('stoppedRun', since(consumer.runFailedAt) <= RERUN_DELAY_MS + SAMPLE_INTERVAL_MS),
-      excuses.note('wholeCall', deliverable.every(isDoomed)),
-      excuses.note('retrySlots', hanging > 0 && hanging >= (plan.options.concurrency ?? Infinity) >> 1),
-      excuses.note('noTimeout', hanging > 0 && timeoutMs === Infinity),
-      excuses.note('sharedRateLimit', isRateShared),
-      excuses.note('keyLimit', mayBeAtKeyLimit(consumer, sample.owed)),
-      excuses.note('failedReport', consumer.reports.faults.length > 0 && consumer.calls.length === 0),
-      excuses.note('fullDisk', service.waitsForSpace(consumer, clock.now)),
-      excuses.note('undecodableEntry', service.meetsUndecodable(consumer, clock.now)),
-    ].some(Boolean)
-    tally(`stall oracle: samples with deliverable entries, ${isExcused ? 'excused' : 'judged'}`)
+    const exception = excuses.note({
+      stoppedRun: since(consumer.runFailedAt) <= RERUN_DELAY_MS,
+      wholeCall: deliverable.every(isDoomed),
+      retrySlots: hanging > 0 && hanging >= (plan.options.concurrency ?? Infinity) >> 1,
+      noTimeout: hanging > 0 && timeoutMs === Infinity,
+      sharedRateLimit: isRateShared,
+      keyLimit: mayBeAtKeyLimit(consumer, sample.owed),
+      failedReport: consumer.reports.faults.length > 0 && consumer.calls.length === 0,
+      fullDisk: service.waitsForSpace(consumer, clock.now),
+      undecodableEntry: service.meetsUndecodable(consumer, clock.now),
+    })
+    tally(exception === undefined ? 'judged' : `excused by ${exception}`)
 
     const permitMs = Math.max(0, ...sink.faults.map(fault => (fault.kind === 'rate' ? fault.intervalMs : 0)))
     const callMs = Math.max(0, ...calls.map(({ messages }) => sink.latencyOf(messages)))

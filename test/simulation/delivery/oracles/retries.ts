@@ -135,7 +135,8 @@ function sharesSlots(service: Service, consumer: Consumer): void {
 
     const [earliest, latest] = policy.dueAfter(previous)
     if (!policy.isIntact(call.messages) || consumer.pausesAsAWhole) return
-    if (latest < servedUpTo - service.readMs) consumer.alarm('retries:retry-overtaken', `entry ${call.messages[0]!.index}`)
+    if (latest < servedUpTo - service.readMs)
+      consumer.alarm('retries:retry-overtaken', `entry ${call.messages[0]!.index}`)
     servedUpTo = Math.max(servedUpTo, earliest)
   })
 }

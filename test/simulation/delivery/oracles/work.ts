@@ -11,7 +11,24 @@ export function watchWork(service: Service): void {
   restsWhenIdle(service)
   releasesEverything(service)
 
-  for (const consumer of service.consumers) if (consumer.policy.readsStatus) adaptsToLimits(consumer)
+  for (const consumer of service.consumers) {
+    if (consumer.policy.readsStatus) adaptsToLimits(consumer)
+    // A log that needs space stores the checkpoints sooner.
+    if (service.plan.wal.retention === undefined) obeysCheckpointInterval(consumer)
+  }
+}
+
+function obeysCheckpointInterval(consumer: Consumer): void {
+  const { checkpointIntervalMs = 100 } = consumer.plan
+  let storedAt = -Infinity
+  let earlyInRow = 0
+  // The start and the end of a run, a seek() and a compaction each cause a checkpoint too.
+  consumer.on('checkpoint', () => {
+    earlyInRow = since(storedAt) < checkpointIntervalMs / 2 ? earlyInRow + 1 : 0
+    storedAt = clock.now
+    if (earlyInRow > 10) consumer.alarm('work:checkpoints-too-often')
+  })
+  consumer.on('run', () => (earlyInRow = 0))
 }
 
 /** A lasting size limit costs a bounded number of sends for each entry, also behind a rate limit. */
