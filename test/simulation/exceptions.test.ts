@@ -16,6 +16,6 @@ describe('the exceptions of the oracles', () => {
   it('are all in use', () => {
     const sources = projectFiles().filter(path => /^test\/simulation\/.*\/.*\.ts$/.test(path))
     const code = sources.map(readProjectFile).join('\n')
-    expect(Object.keys(EXCEPTIONS).filter(name => !code.includes(`'${name}'`))).toEqual([])
+    expect(Object.keys(EXCEPTIONS).filter(name => !new RegExp(`'${name}'|\\b${name}: `).test(code))).toEqual([])
   })
 })

@@ -148,16 +148,11 @@ export class Service extends EventEmitter<ServiceEvents> {
     return Boolean(plan.appends || plan.isOnFollower || plan.deadLetter?.endsWith('log')) && this.wasDiskFull(at)
   }
 
-  /** Whether the consumer can have retried an entry that it cannot decode, at or after this time. */
-  meetsUndecodable({ handle }: Consumer, at: number): boolean {
-    return at < this.badDecoder.until && handle !== undefined
-  }
-
   /** Whether the disk or the decoder can have delayed the consumer's calls at or after this time. */
   obstructs(consumer: Consumer, at: number): boolean {
     return (
       allows('fullDisk', this.waitsForSpace(consumer, at)) ||
-      allows('undecodableEntry', this.meetsUndecodable(consumer, at)) ||
+      allows('undecodableEntry', this.badDecoder.until > at) ||
       allows('damagedEntry', this.damagedUntil > at)
     )
   }

@@ -228,7 +228,7 @@ export function stepsOf(service: Service): Steps {
     },
 
     diskFull({ freeBytes, forMs }) {
-      service.mayLackReserve ||= allows('unsyncedReserve', service.hasLostPower)
+      service.mayLackReserve ||= service.hasLostPower
       disk.fill(freeBytes, endOf(forMs))
     },
 

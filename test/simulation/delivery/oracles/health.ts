@@ -59,7 +59,10 @@ function failsOnceItHasWaited(service: Service, consumer: Consumer): void {
     waitingSince = Math.min(waitingSince, clock.now)
     gaveUpAt = clock.now
   })
-  consumer.on('lost', () => !isConcurrent && (gaveUpAt = clock.now))
+  consumer.on('lost', ({ firstIndex }) => {
+    const first = service.model.byIndex.get(firstIndex)
+    if (first !== undefined && counts(first)) gaveUpAt = clock.now
+  })
 
   consumer.on('sample', sample => {
     if (consumer.handle === undefined) return

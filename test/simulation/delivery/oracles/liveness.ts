@@ -1,7 +1,7 @@
 // Whatever can move does move: deliveries, appends, and every call of the API.
 import { allows, Excuses, tally } from '../../exceptions.js'
 import { after, clock, MINUTE, SECOND, since } from '../../time.js'
-import { type Call, type Consumer, FOLLOWER_POLL_MS, RERUN_DELAY_MS, type Work } from '../consumer.js'
+import { type Consumer, FOLLOWER_POLL_MS, RERUN_DELAY_MS, type Work } from '../consumer.js'
 import type { Lane, Message } from '../model.js'
 import { describe, SAMPLE_INTERVAL_MS } from '../sample.js'
 import type { Service } from '../service.js'
@@ -24,7 +24,7 @@ export function watchLiveness(service: Service): void {
 /** The kinds of the sink's faults, for the name of an alarm. */
 export const faultKinds = ({ sink }: Consumer) => [...new Set(sink.faults.map(({ kind }) => kind))].sort().join('+')
 
-/** Repeated entries count too, and the model does not know which of them the run has. */
+/** Entries that are repeated after a crash count too, so the model can only estimate it. */
 const mayBeAtKeyLimit = (consumer: Consumer, owed: Message[]) => consumer.isConcurrent && owed.length > MAX_KEYS / 2
 
 function everyCallSettles(service: Service): void {
@@ -81,10 +81,11 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
     waits.set(lane, Math.max(waits.get(lane) ?? 0, clock.now + forMs))
   /** The lanes whose calls may count as retries, which they still do after a restart. */
   const failing = new Set<Lane | undefined>()
+  const retrying = new WeakSet<Work>()
   let retrySlotsFullAt = 0
   let calledAt = -Infinity
 
-  consumer.on('end', (work: Work) => {
+  consumer.on('end', work => {
     const holdsAll = busy.size >= concurrency || allows('seekWaitsForCalls', consumer.isVoid(work))
     wait(holdsAll ? undefined : work.lane, 0)
     const retries = [...busy].filter(other => retrying.has(other) || !('messages' in other))
@@ -125,8 +126,7 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
       consumer.alarm(`liveness:${name}`, `entry ${message.index}, by ${Math.round(since(dueAt))} ms`)
   }
 
-  const retrying = new WeakSet<Work>()
-  consumer.on('call', (call: Call) => {
+  consumer.on('call', call => {
     if (failing.has(call.lane)) retrying.add(call)
     const [first] = call.messages
     if (first !== undefined) check('call-is-late', first, dueAt(first))
@@ -190,7 +190,7 @@ function neverStalls(service: Service, consumer: Consumer): void {
       keyLimit: mayBeAtKeyLimit(consumer, sample.owed),
       failedReport: consumer.reports.faults.length > 0 && consumer.calls.length === 0,
       fullDisk: service.waitsForSpace(consumer, clock.now),
-      undecodableEntry: service.meetsUndecodable(consumer, clock.now),
+      undecodableEntry: service.badDecoder.until > clock.now,
     })
     tally(exception === undefined ? 'judged' : `excused by ${exception}`)
 

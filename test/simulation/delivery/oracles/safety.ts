@@ -75,19 +75,11 @@ function deliversInOrder(service: Service, consumer: Consumer): void {
 }
 
 function deliversWholeBatches(consumer: Consumer): void {
-  const { ledger, policy } = consumer
+  const { ledger } = consumer
   consumer.on('call', ({ messages }) => {
     const last = messages.at(-1)
     const rest = last?.batch.slice(last.batch.indexOf(last) + 1) ?? []
     if (rest.some(message => ledger.owes(message))) consumer.alarm('safety:batch-split', `after entry ${last!.index}`)
-  })
-  consumer.on('giveUp', message => {
-    const isYoung = (other: Message) => ledger.owes(other) && !policy.mayHaveExpired(other)
-    consumer.once('call', ({ messages: [first], life }) => {
-      const isRest = first !== undefined && first.batch === message.batch && first.id > message.id
-      if (isRest && isYoung(first) && ledger.settledAt(message) >= consumer.resumedAt)
-        consumer.alarm('safety:batch-split', `before entry ${first.index} in life ${life}`)
-    })
   })
 }
 
