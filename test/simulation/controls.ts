@@ -46,7 +46,7 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'rejections have no limit',
     file: POLICY,
-    from: 'if (isAtLimit && now - this.#rejectedAt < this.#maxDelayMs) return false',
+    from: 'if (!this.#mayReject) return false',
     to: '',
     scenario: 'sink-refuses-everything',
     alarm: 'safety:dead-letter-without-reason',
