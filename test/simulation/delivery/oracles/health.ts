@@ -1,7 +1,7 @@
 // health() fails if a consumer has stopped, or has waited `stallTimeoutMs` for a successful call, and otherwise passes.
 import { allows } from '../../exceptions.js'
 import { withoutValues } from '../../run.js'
-import { clock, SECOND, since } from '../../time.js'
+import { after, clock, SECOND, since } from '../../time.js'
 import { type Consumer, FOLLOWER_POLL_MS } from '../consumer.js'
 import type { Lane, Message } from '../model.js'
 import { mustRetry } from '../policy.js'
@@ -25,7 +25,7 @@ export function watchHealth(service: Service): void {
 
   for (const consumer of service.consumers) {
     failsOnceItHasWaited(service, consumer)
-    passesUntilItHasWaited(consumer)
+    passesUntilItHasWaited(service, consumer)
     showsItsState(consumer)
   }
 }
@@ -83,7 +83,7 @@ function failsOnceItHasWaited(service: Service, consumer: Consumer): void {
   })
 }
 
-function passesUntilItHasWaited(consumer: Consumer): void {
+function passesUntilItHasWaited(service: Service, consumer: Consumer): void {
   const { ledger, policy } = consumer
   const limitMs = limitOf(consumer)
   /** When each entry first failed in this run. */
@@ -110,6 +110,13 @@ function passesUntilItHasWaited(consumer: Consumer): void {
   consumer.on('sample', sample => {
     const { info, owed, complaint } = sample
     if (!consumer.isRunning || allows('aheadOfFollower', complaint !== undefined && isAheadOfLog(consumer))) return
+    if (info!.state === 'stopped') {
+      // The run stores its checkpoint before it rejects.
+      const { runStartedAt } = consumer
+      const isStillRunning = () => consumer.isRunning && consumer.runStartedAt === runStartedAt
+      after(service.readMs, () => isStillRunning() && consumer.alarm('health:stopped-while-running', describe(sample)))
+      return
+    }
 
     const failsAlone = (message: Message) => (failedAt.get(message) ?? Infinity) < succeededAt
     const heads = [...policy.failures.values()].map(({ call }) => call.messages[0]!)
@@ -120,7 +127,9 @@ function passesUntilItHasWaited(consumer: Consumer): void {
     if (isIdle && hasRecovered && consumer.reports.faults.length === 0) idleAt = clock.now
 
     const waitedMs = Math.max(since(succeededAt, idleAt), ...[...consumer.busy].map(work => since(work.startedAt)))
-    if (complaint !== undefined && (waitedMs < limitMs - 1 || (info!.stalledMs ?? Infinity) < limitMs))
+    const isEarly = complaint !== undefined && (waitedMs < limitMs - 1 || (info!.stalledMs ?? Infinity) < limitMs)
+    // The model does not see a dead letter that waits for space.
+    if (isEarly && !allows('fullDisk', service.waitsForSpace(consumer, clock.now)))
       consumer.alarm('health:fails-while-well', `after ${Math.round(waitedMs)} ms: ${complaint} ${describe(sample)}`)
   })
 }
