@@ -119,7 +119,9 @@ describe('an exit', () => {
     const transport = await openTransport({ url: sink.url, exitTimeoutMs: 20 })
     await transport.log(1, 7)
     await transport.exit()
-    expect(transport.reports).toEqual(['walrus-wal/pino: unsent lines remain in the buffer (7 lines)'])
+    expect(transport.reports).toEqual([
+      'walrus-wal/pino: unsent lines remain in the buffer (7 lines): Not accepted by the sink within exitTimeoutMs',
+    ])
   })
 
   it('says why lines remain after a single failure, and names chunkMaxBytes for several lines', async () => {

@@ -230,7 +230,7 @@ export class Oracles {
     const hasUnsent = this.owed(own).some(line => !line.isAnswered)
     if (hasUnsent && tookMs < timeoutMs - 1) this.#run.alarm('liveness:exit-gives-up-early', `${tookMs} ms`)
     if (tookMs < timeoutMs - 1) this.#checkPassAtStart(exited)
-    if (hasUnsent && exited.failures > 0 && !exited.hasReported(/unsent lines remain.*\): /))
+    if (hasUnsent && exited.failures > 0 && !exited.hasReported(/unsent lines remain.*\): (?!Not accepted)/))
       this.#run.alarm('health:exit-gives-no-reason')
     if ((this.#plan.diskLatencyMs ?? 0) > 5) return
 
