@@ -23,10 +23,10 @@ export const EXCEPTIONS = {
   erasureWithoutHold: ['docs/reference/compaction.md', 'A consumer that lags then never receives the erased entries.'],
   lostRangeOfOneKey: [CONSUMERS, 'Other keys may have received their entries in that range'],
   ageAtAttempt: [CONSUMERS, 'that age while the dead letters are written.'],
-  trustedDowntime: [RETENTION, 'measure downtime only with the wall clock, which may be wrong at startup.'],
 
   // ---- the log may exceed maxBytes
   fillingWrite: [RETENTION, 'The entry or batch that fills the log.'],
+  tornSegment: [RETENTION, 'A file with a torn write, which recovery keeps for inspection.'],
   largeAtOpen: [RETENTION, 'After a repair or a restore, uncompressed segments can exceed `maxBytes`.'],
 
   // ---- a run may fail
@@ -59,7 +59,6 @@ export const EXCEPTIONS = {
   keyLimit: [CONSUMERS_GUIDE, 'Delivery pauses while 1,024 keys are unfinished'],
   seekWaitsForCalls: [CONSUMERS, 'After `seek()`, no call starts until the calls in flight have settled'],
   retrySlots: [CONSUMERS, 'get at most half of the slots'],
-  sharedRateLimit: [CONSUMERS, 'the retries of a failing key use it up too.'],
 
   // ---- a call may fail, or start late
   hiddenQueue: [CALLS, 'Otherwise an overload still ends in unknown outcomes.'],

@@ -32,6 +32,9 @@ export const NO_SPACE = 507
 export const isSameChunk = (a: readonly Message[], b: readonly Message[]) =>
   a.length === b.length && a.every((message, position) => message === b[position])
 
+/** What `truncateAfter()` leaves of a batch can be joined with the next one. */
+export const isCut = ({ batch }: Message) => batch.some(({ truncatedAt }) => truncatedAt !== undefined)
+
 export const mustRetry = ({ decisions }: Failure) => decisions.every(decision => decision === 'retry')
 
 export class Policy {
@@ -221,7 +224,6 @@ export class Policy {
   /** Whether the product can have made attempts without a call, or can see other batches than were appended. */
   #isOpaque(messages: readonly Message[]): boolean {
     const { runStartedAt, plan } = this.#consumer
-    const isCut = ({ batch }: Message) => batch.some(({ truncatedAt }) => truncatedAt !== undefined)
     return messages.some(
       message => this.#service.isUndecodable(message, runStartedAt) || (plan.options.wholeBatches && isCut(message)),
     )

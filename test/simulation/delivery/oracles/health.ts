@@ -65,7 +65,9 @@ function failsOnceItHasWaited(service: Service, consumer: Consumer): void {
   })
 
   consumer.on('sample', sample => {
-    if (consumer.handle === undefined) return
+    // A follower that has failed says only that. A handle that finds an earlier run still active starts a new wait.
+    const isShutOut = !consumer.isRunning && consumer.runs.size > 0
+    if (consumer.handle === undefined || consumer.log.status === 'failed' || isShutOut) return
     const isWaiting = sample.owed.some(message => counts(message) && since(message.storedAt!) > 2 * FOLLOWER_POLL_MS)
     const hasJustGivenUp = since(gaveUpAt) < limitMs - SAMPLE_INTERVAL_MS
     const wasRewritten = since(service.compactedAt, service.cutAt) <= 2 * SAMPLE_INTERVAL_MS

@@ -180,13 +180,11 @@ function neverStalls(service: Service, consumer: Consumer): void {
 
     const { calls } = consumer
     const hanging = calls.filter(({ messages }) => sink.hangs(messages)).length
-    const isRateShared = consumer.isConcurrent && sink.has('rate') && deliverable.length < sample.owed.length
     const exception = excuses.note({
       stoppedRun: since(consumer.runFailedAt) <= RERUN_DELAY_MS,
       wholeCall: deliverable.every(isDoomed),
       retrySlots: hanging > 0 && hanging >= (plan.options.concurrency ?? Infinity) >> 1,
       noTimeout: hanging > 0 && timeoutMs === Infinity,
-      sharedRateLimit: isRateShared,
       keyLimit: mayBeAtKeyLimit(consumer, sample.owed),
       failedReport: consumer.reports.faults.length > 0 && consumer.calls.length === 0,
       fullDisk: service.waitsForSpace(consumer, clock.now),
@@ -198,7 +196,7 @@ function neverStalls(service: Service, consumer: Consumer): void {
     const callMs = Math.max(0, ...calls.map(({ messages }) => sink.latencyOf(messages)))
     const attemptMs = policy.maxDelayMs + (plan.options.lingerMs ?? 0) + permitMs + callMs
     const limitMs = MINUTE + (sink.has('flaky', 'store-then-fail', 'rate') ? 12 : 2) * attemptMs
-    if (since(progressAt) > limitMs && !excuses.cover(limitMs))
+    if (since(progressAt, service.openedAt) > limitMs && !excuses.cover(limitMs))
       consumer.alarm(`liveness:stall:${faultKinds(consumer)}`, describe(sample))
   })
 }

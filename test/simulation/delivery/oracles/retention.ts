@@ -19,8 +19,12 @@ export function watchRetention(service: Service): void {
   deletesWhatIsDue(service)
 }
 
-const filesOf = ({ disk, directory }: Service) =>
-  disk.fileSystem.listSync(directory).filter(name => SEGMENT_FILE.test(name))
+function filesOf({ disk, directory, wal }: Service): string[] {
+  const torn = wal.recoveryReport.tornSegmentPath
+  const isSetAside = (name: string) =>
+    torn?.endsWith(name) === true && allows('tornSegment', !wal.segments().some(({ path }) => path === torn))
+  return disk.fileSystem.listSync(directory).filter(name => SEGMENT_FILE.test(name) && !isSetAside(name))
+}
 
 /** The name of each segment file and the range of its entries, oldest first. */
 function segmentsOf(service: Service): { name: string; firstIndex: number; lastIndex: number }[] {
@@ -61,10 +65,9 @@ function deletesOnlyForAReason(service: Service): void {
     const mustDrop = retention.whenFull === 'drop-oldest' && (service.wasDiskFull() || needsSpace())
     const isOld = since(messages.at(-1)!.createdAt) > maxAgeMs
     const isDue = retention.deleteConsumed || segments.length > maxSegments || isOld || mustDrop || needsSpace()
-    if (!isDue && !allows('trustedDowntime', maxAgeMs < Infinity && service.clockSteppedAt < service.openedAt))
-      run.alarm('retention:deleted-early', `${detail}, of ${bytesOnDisk(service)} bytes`)
-    // A backup cannot stop a deletion that has begun.
-    if ([...service.backups].some(({ startedAt }) => since(startedAt) > SECOND))
+    if (!isDue) run.alarm('retention:deleted-early', `${detail}, of ${bytesOnDisk(service)} bytes`)
+    // A backup cannot stop a deletion that has begun, and has no use for the entries that follow a cut.
+    if ([...service.backups].some(({ startedAt }) => since(startedAt) > SECOND && startedAt > service.cutAt))
       run.alarm('retention:deleted-under-backup', detail)
 
     const holder = consumers.find(
@@ -121,7 +124,8 @@ function deletesWhatIsDue(service: Service): void {
     const segments = segmentsOf(service)
     const { name, firstIndex, lastIndex } = segments[0]!
     const oldest = model.byIndex.get(firstIndex)
-    const isOld = oldest !== undefined && since(oldest.storedAt!, service.openedAt, pausedAt) > maxAgeMs + rotationMs
+    const isOld =
+      oldest !== undefined && since(oldest.storedAt!, service.openedAt, service.cutAt, pausedAt) > maxAgeMs + rotationMs
     const isDue = isOld || segments.length > (deleteConsumed ? 1 : (maxSegments ?? Infinity) + splits.length)
 
     const last = Math.min(lastIndex, service.wal.lastIndex)

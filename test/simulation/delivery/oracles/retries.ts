@@ -2,7 +2,7 @@
 import { clock, SECOND, since } from '../../time.js'
 import type { Call, Consumer } from '../consumer.js'
 import type { Lane, Message } from '../model.js'
-import { type Decision, type Failure, isSameChunk, mustRetry } from '../policy.js'
+import { type Decision, type Failure, isCut, isSameChunk, mustRetry } from '../policy.js'
 import type { Service } from '../service.js'
 
 const ENTRY_OVERHEAD_BYTES = 200
@@ -23,11 +23,11 @@ export function watchRetries(service: Service): void {
 }
 
 function obeysLimits(consumer: Consumer): void {
-  const { chunkMaxEntries = Infinity, chunkMaxBytes = Infinity, concurrency = 1 } = consumer.plan.options
+  const { chunkMaxEntries = Infinity, chunkMaxBytes = Infinity, concurrency = 1, wholeBatches } = consumer.plan.options
   consumer.on('call', ({ messages }) => {
     const isTooLarge =
       consumer.isConcurrent || messages.length > chunkMaxEntries || fillerBytes(messages) > chunkMaxBytes
-    if (isTooLarge && consumer.policy.countUnits(messages) > 1)
+    if (isTooLarge && consumer.policy.countUnits(messages.filter(message => !isCut(message) || !wholeBatches)) > 1)
       consumer.alarm('retries:chunk-too-large', `${messages.length} entries from ${messages[0]!.index}`)
     if (consumer.calls.length >= concurrency) consumer.alarm('retries:too-many-calls')
     if (since(consumer.drainedAt) > SECOND) consumer.alarm('retries:call-after-drain')

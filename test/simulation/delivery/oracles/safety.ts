@@ -179,7 +179,14 @@ function reportsOnlyRealLosses(service: Service, consumer: Consumer): void {
       consumer.alarm('safety:loss-has-wrong-key', detail)
 
     const outcome = ledger.finalOutcomeOf(first)
-    if (outcome !== undefined && !(isConcurrent && outcome === 'lost') && !policy.mayHaveExpired(first))
+    const isSettled = outcome !== undefined && !(isConcurrent && outcome === 'lost') && !policy.mayHaveExpired(first)
+    if (
+      isSettled &&
+      !allows(
+        'wholeBatches',
+        policy.unitOf(first).some(other => ledger.owes(other)),
+      )
+    )
       consumer.alarm('safety:settled-entry-reported-lost', detail)
     const hasDelivered = messages.some(message => ledger.finalOutcomeOf(message) === 'delivered')
     if (hasDelivered && !allows('lostRangeOfOneKey', isConcurrent))
