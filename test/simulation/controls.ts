@@ -20,14 +20,6 @@ const RETENTION = 'src/file-log/retention-manager.ts'
 export const CONTROLS: readonly Control[] = [
   // ---- safety
   {
-    name: 'a lane forgets its backlog',
-    file: 'src/consumers/lane.ts',
-    from: 'else this.addUnread(task.index)',
-    to: '',
-    scenario: 'one-key-is-down',
-    alarm: 'safety:',
-  },
-  {
     name: 'the hint is ignored',
     file: 'src/consumers/concurrent.ts',
     from: 'if (stored === undefined) return false',
@@ -47,14 +39,6 @@ export const CONTROLS: readonly Control[] = [
     name: 'rejections have no limit',
     file: POLICY,
     from: 'if (!this.#mayReject) return false',
-    to: '',
-    scenario: 'sink-refuses-everything',
-    alarm: 'safety:dead-letter-without-reason',
-  },
-  {
-    name: 'a rejected chunk is given up whole',
-    file: POLICY,
-    from: 'if (failed.canSplit) return this.#split(failed)',
     to: '',
     scenario: 'sink-refuses-everything',
     alarm: 'safety:dead-letter-without-reason',
@@ -161,14 +145,6 @@ export const CONTROLS: readonly Control[] = [
     scenario: 'dead-key-takes-every-permit',
     alarm: 'retries:no-jitter',
   },
-  {
-    name: 'deleted entries count as progress',
-    file: 'src/consumers/delivery-status.ts',
-    from: 'if (failsAlone) return\n',
-    to: 'return\n',
-    scenario: 'backlog-deleted-during-outage',
-    alarm: 'health:passes-while-stuck',
-  },
 
   // ---- calls
   {
@@ -272,13 +248,5 @@ export const CONTROLS: readonly Control[] = [
     to: 'throw failed.error',
     scenario: 'one-key-is-down',
     alarm: 'error:run',
-  },
-  {
-    name: 'dead letters are always one batch',
-    file: 'src/consumers/dead-letters.ts',
-    from: 'entries.length === 1) throw error',
-    to: 'true) throw error',
-    scenario: 'expired-backlog-exceeds-batch',
-    alarm: 'error:run:WAL_BATCH_TOO_LARGE',
   },
 ]

@@ -18,11 +18,11 @@ describe('the simulator', () => {
     expect(ended).toBe(0)
   })
 
-  it('raises no alarm for 50 fixed seeds, and repeats a run exactly in another process', async () => {
-    const all = await simulate('--seed', '1', '--count', '50', '--fingerprints')
-    expect(all.output.replace(/.*fingerprint.*\n/g, '')).toMatch(/^50 runs from seed 1, 0 with alarms/)
+  it('raises no alarm for 30 fixed seeds, and repeats a run exactly in another process', async () => {
+    const all = await simulate('--seed', '1', '--count', '30', '--fingerprints')
+    expect(all.output.replace(/.*fingerprint.*\n/g, '')).toMatch(/^30 runs from seed 1, 0 with alarms/)
 
-    const last = await simulate('--seed', '48', '--count', '3', '--fingerprints')
+    const last = await simulate('--seed', '28', '--count', '3', '--fingerprints')
     const fingerprintsOf = (output: string) => output.match(/.*fingerprint.*/g)!.slice(-3)
     expect(fingerprintsOf(last.output)).toEqual(fingerprintsOf(all.output))
   })

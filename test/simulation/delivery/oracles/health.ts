@@ -42,11 +42,13 @@ function failsOnceItHasWaited(service: Service, consumer: Consumer): void {
   const failingSince = new Map<Lane, number>()
   let succeededAt = -Infinity
   let waitingSince = Infinity
+  let wasRefused = false
   let gaveUpAt = -Infinity
   const counts = (message: Message) =>
     !isConcurrent || (failingSince.get(ledger.laneOf(message)) ?? Infinity) > succeededAt
 
   consumer.on('run', () => (waitingSince = Infinity))
+  consumer.on('failure', ({ code }) => (wasRefused = code === 'WAL_CONSUMER_ACTIVE'))
   consumer.on('reply', ({ lane }, { status }) => {
     if (status !== 200) return void failingSince.set(lane, failingSince.get(lane) ?? clock.now)
     failingSince.delete(lane)
@@ -66,7 +68,7 @@ function failsOnceItHasWaited(service: Service, consumer: Consumer): void {
 
   consumer.on('sample', sample => {
     // A follower that has failed says only that. A handle that finds an earlier run still active starts a new wait.
-    const isShutOut = !consumer.isRunning && consumer.runs.size > 0
+    const isShutOut = !consumer.isRunning && (wasRefused || consumer.runFailedAt < consumer.runStartedAt)
     if (consumer.handle === undefined || consumer.log.status === 'failed' || isShutOut) return
     const isWaiting = sample.owed.some(message => counts(message) && since(message.storedAt!) > 2 * FOLLOWER_POLL_MS)
     const hasJustGivenUp = since(gaveUpAt) < limitMs - SAMPLE_INTERVAL_MS
@@ -76,8 +78,7 @@ function failsOnceItHasWaited(service: Service, consumer: Consumer): void {
     if (sample.complaint !== undefined) return
 
     const hasHangingCall = consumer.calls.some(call => since(call.startedAt, consumer.resumedAt) > limitMs + SECOND)
-    if (consumer.runs.size === 0 && consumer.runFailedAt >= consumer.runStartedAt)
-      consumer.alarm('health:passes-while-stopped', describe(sample))
+    if (!consumer.isRunning) consumer.alarm('health:passes-while-stopped', describe(sample))
     else if ((isWaiting ? clock.now : gaveUpAt) - waitingSince > limitMs + SECOND || hasHangingCall)
       consumer.alarm('health:passes-while-stuck', describe(sample))
     else if (isAheadOfLog(consumer) && consumer.busy.size === 0 && since(consumer.resumedAt) > SAMPLE_INTERVAL_MS)
