@@ -174,7 +174,7 @@ export class Policy {
     const leastDoublings = this.keepsBackoff(previous, messages) ? doublings[0] : 0
     return {
       attempt: [1, mayContinue ? attempt[1] : 1],
-      doublings: [leastDoublings, previous.decisions.includes('retry') ? doublings[1] : 0],
+      doublings: [leastDoublings, previous.decisions.every(decision => decision === 'split') ? 0 : doublings[1]],
     }
   }
 

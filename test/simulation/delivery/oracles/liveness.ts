@@ -110,7 +110,8 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
     const isRetry = failure !== undefined && policy.isIntact(failure.call.messages)
     const readyAt = Math.max(
       message.storedAt!,
-      consumer.resumedAt,
+      // A run begins by looking for its unfinished keys.
+      consumer.resumedAt + readMs,
       waits.get(lane) ?? 0,
       waits.get(undefined) ?? 0,
       failure ? policy.dueAfter(failure)[1] : 0,
