@@ -51,7 +51,10 @@ function deletesOnlyForAReason(service: Service): void {
     if (maxBytes === Infinity) return false
     const from = Math.min(clock.now - SECOND, ...[...service.pending].map(({ startedAt }) => startedAt))
     const arriving = model.messages.filter(({ storedAt, createdAt }) => (storedAt ?? createdAt) >= from)
-    return bytesOnDisk(service) + bytesOf(arriving) > LEAST_USED_SHARE * maxBytes
+    // An index file counts before it exists, and a backup has none.
+    const files = filesOf(service)
+    const unindexed = files.filter(name => name.endsWith('.wal') && !files.includes(name.replace(/wal$/, 'idx')))
+    return bytesOnDisk(service) + bytesOf(arriving) + unindexed.length * BLOCK_BYTES > LEAST_USED_SHARE * maxBytes
   }
 
   service.disk.onUnlink = path => {
