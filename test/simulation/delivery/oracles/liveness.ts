@@ -123,6 +123,8 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
 
   function check(name: string, message: Message, dueAt: number): void {
     if (since(dueAt) <= readMs || excuses.cover(readMs + SAMPLE_INTERVAL_MS)) return
+    // The run can have failed to decode it long before its turn came.
+    if (allows('undecodableEntry', service.isUndecodable(message, consumer.runStartedAt))) return
     if (!service.obstructs(consumer, clock.now - readMs - policy.maxDelayMs))
       consumer.alarm(`liveness:${name}`, `entry ${message.index}, by ${Math.round(since(dueAt))} ms`)
   }
