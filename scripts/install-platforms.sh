@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what test/platforms/node.sh needs to start Node.js as another platform. Run it as root on Debian x64.
+# Installs what test/system/platforms/node.sh needs to start Node.js as another platform. Run it as root on Debian x64.
 #
 # Usage: install-platforms.sh [windows] [arm64] [armv7] [s390x]
 #
@@ -85,6 +85,6 @@ for name in "$@"; do
   "install_$name"
 
   # Wine creates its drive C: on the first start, which takes a while.
-  bash test/platforms/node.sh "$name" -p '`${process.platform} ${process.arch} ${process.version}`'
+  bash test/system/platforms/node.sh "$name" -p '`${process.platform} ${process.arch} ${process.version}`'
   touch "$at/installed"
 done

@@ -1,4 +1,4 @@
-// Bundles the simulator with the sources in src/, and runs it. test/simulation/main.ts describes the arguments.
+// Bundles the simulator with the sources in src/, and runs it. test/system/simulation/main.ts describes the arguments.
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
@@ -10,7 +10,7 @@ const dir = mkdtempSync('build/simulation/bundle-')
 process.on('exit', () => rmSync(dir, { recursive: true, force: true }))
 
 async function load(name, plugins = []) {
-  const input = `test/simulation/${name}.ts`
+  const input = `test/system/simulation/${name}.ts`
   await build({ input, platform: 'node', external: ['koffi'], plugins, output: { dir }, logLevel: 'silent' })
   return import(pathToFileURL(join(dir, `${name}.js`)))
 }

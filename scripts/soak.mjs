@@ -33,28 +33,29 @@ const seconds = Math.ceil(Math.min(60, minutes * 2))
 /** Each step returns its shell commands: a list, or a function of a seed if the step can be repeated without end. */
 const STEPS = {
   crash: () => seed =>
-    `node --single-threaded-gc build/crash/test/crash/main.js --minutes ${seconds / 60} --seed ${seed}`,
-  corruption: () => seed => `node build/crash/test/crash/structure/main.js --count ${seconds * 100} --seed ${seed}`,
-  fuzz: () => seed => `node build/fuzz/test/fuzz/main.js --minutes ${seconds / 60} --seed ${seed}`,
+    `node --single-threaded-gc build/crash/test/system/crash/main.js --minutes ${seconds / 60} --seed ${seed}`,
+  corruption: () => seed =>
+    `node build/crash/test/system/crash/structure/main.js --count ${seconds * 100} --seed ${seed}`,
+  fuzz: () => seed => `node build/fuzz/test/system/fuzz/main.js --minutes ${seconds / 60} --seed ${seed}`,
   simulation: () => seed => `npm run --silent simulate -- --minutes ${seconds / 60} --seed ${seed}`,
   kill9: () => seed => `node build/kills/main.js log --rounds ${seconds * 2} --seed ${seed}`,
   drill: () => seed => `node build/kills/main.js archive --rounds ${seconds} --seed ${seed}`,
   consumers: () => seed => `node build/kills/main.js consumers --rounds ${Math.max(10, seconds)} --seed ${seed}`,
   archive: () => seed => `SEED=${seed} npx vitest run test/ship/simulation.integration.test.ts -t 'restores every'`,
   async mutants() {
-    const { MUTANTS } = await import(resolve('build/mutants/test/mutants/table.js'))
-    return rotate(MUTANTS).map(({ name }) => `node build/mutants/test/mutants/main.js ${quote(name)}`)
+    const { MUTANTS } = await import(resolve('build/mutants/test/system/mutants/table.js'))
+    return rotate(MUTANTS).map(({ name }) => `node build/mutants/test/system/mutants/main.js ${quote(name)}`)
   },
   async controls() {
-    const { CONTROLS } = await import(resolve('build/crash/test/crash/controls.js'))
-    return rotate(CONTROLS).map(({ name }) => `node build/crash/test/crash/control.js ${quote(name)}`)
+    const { CONTROLS } = await import(resolve('build/crash/test/system/crash/controls.js'))
+    return rotate(CONTROLS).map(({ name }) => `node build/crash/test/system/crash/control.js ${quote(name)}`)
   },
-  matrix: () => rotate(MATRICES).map(name => `node test/matrix/${name}.mjs`),
+  matrix: () => rotate(MATRICES).map(name => `node test/system/matrix/${name}.mjs`),
   tests: () => rotate(soakTestFiles()).map(path => `WALRUS_SOAK=1 npx vitest run ${path}`),
   // .ci/run covers the oldest and the newest version.
-  versions: () => ['node22', 'node24'].map(name => `node test/matrix/runtimes.mjs --suites ${name}`),
+  versions: () => ['node22', 'node24'].map(name => `node test/system/matrix/runtimes.mjs --suites ${name}`),
   macos: () => [
-    'bash test/platforms/node.sh macos node_modules/vitest/vitest.mjs run --project integration test/shared',
+    'bash test/system/platforms/node.sh macos node_modules/vitest/vitest.mjs run --project integration test/shared',
   ],
   platforms: () => [runAs('arm64', 'tour.mjs'), runAs('armv7', 'tour.mjs'), runAs('s390x', 'big-endian.mjs')],
 }
@@ -68,7 +69,7 @@ process.env.PATH = `${resolve('build/tools')}${delimiter}${process.env.PATH}`
 rmSync(OUTPUT, { recursive: true, force: true })
 mkdirSync(OUTPUT, { recursive: true })
 execSync('npm run --silent build', { stdio: 'inherit' })
-for (const program of PROGRAMS) execSync(`npx tsc -p test/${program}`, { stdio: 'inherit' })
+for (const program of PROGRAMS) execSync(`npx tsc -p test/system/${program}`, { stdio: 'inherit' })
 
 const interrupt = new AbortController()
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => interrupt.abort())
@@ -130,9 +131,9 @@ function printSummary() {
   process.exitCode = failed === 0 && passed > 0 && !interrupt.signal.aborted ? 0 : 1
 }
 
-/** Installs the platform if necessary, and runs a program of test/platforms on it. */
+/** Installs the platform if necessary, and runs a program of test/system/platforms on it. */
 function runAs(name, program) {
-  return `bash scripts/install-platforms.sh ${name} && bash test/platforms/node.sh ${name} test/platforms/${program}`
+  return `bash scripts/install-platforms.sh ${name} && bash test/system/platforms/node.sh ${name} test/system/platforms/${program}`
 }
 
 /** Returns the test files that do more with WALRUS_SOAK=1. */

@@ -2,7 +2,7 @@
 import { onTestFinished } from 'vitest'
 import { text } from '../../src/index.js'
 import { openMemoryWal } from '../../src/testing/index.js'
-import { commandSuite } from '../contract/command-suite.js'
+import { commandSuite } from '../system/contract/command-suite.js'
 
 commandSuite(async () => {
   const wal = await openMemoryWal({ encoding: text() })

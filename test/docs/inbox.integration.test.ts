@@ -8,12 +8,12 @@ import { Redis } from 'ioredis'
 import { transformSync } from 'rolldown/utils'
 import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { json, openWal } from 'walrus-wal'
-import { range } from '../contract/fixture.js'
 import { requireTools } from '../helpers/machine.js'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { killProcess, NatsServer } from '../jetstream/server.js'
+import { range } from '../system/contract/fixture.js'
 import { recipeCode } from './programs.js'
 
 const KILLS = 6

@@ -6,10 +6,10 @@ import mqtt from 'mqtt'
 import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { followWal, openWal } from 'walrus-wal'
 import { openMqttOutbox } from '../../examples/mqtt-outbox.js'
-import { range } from '../contract/fixture.js'
 import { requireTools } from '../helpers/machine.js'
 import { freePort } from '../jetstream/server.js'
 import { programDirectory, startProgram } from '../pino/app.js'
+import { range } from '../system/contract/fixture.js'
 import { compileExamples } from './compile.js'
 
 requireTools('mosquitto')

@@ -8,7 +8,7 @@ import { serve } from '../../examples/demo.js'
 import { verifyWal } from '../../src/admin/index.js'
 import { json as jsonEncoding, openWal } from '../../src/index.js'
 import { requireRoot } from '../helpers/machine.js'
-import { Mount } from '../kernel/fixtures.js'
+import { Mount } from '../system/kernel/fixtures.js'
 import { compileExamples } from './compile.js'
 
 requireRoot('mount')

@@ -2,9 +2,9 @@ import { describe, expect, it } from 'vitest'
 import type { File } from '../../src/file-system/types.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { nextTurn } from '../../src/util/timers.js'
-import { CountingFileSystem } from '../guard/counting-file-system.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
+import { CountingFileSystem } from '../system/guard/counting-file-system.js'
 
 const track = closeAfterEach(() => undefined)
 const SCATTERED = Array.from({ length: 20 }, (_, i) => 200 - 9 * i)

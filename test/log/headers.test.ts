@@ -4,9 +4,9 @@ import { bytes, json, text } from '../../src/codec/encodings/encoding.js'
 import type { Entry, WalOptions } from '../../src/core/types.js'
 import { followWal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { collectEntries } from '../contract/fixture.js'
 import { directory, openBytes, openLog, openLogWithDefaults } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
+import { collectEntries } from '../system/contract/fixture.js'
 
 const formats = [['binary'], ['ndjson']] as const
 

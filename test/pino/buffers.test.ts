@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import { json, openWal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { range } from '../contract/fixture.js'
 import { startSink } from '../http/sink.js'
+import { range } from '../system/contract/fixture.js'
 import { numbersOf } from './app.js'
 import { openTransport, sortedNumbersOf, until } from './in-process.js'
 

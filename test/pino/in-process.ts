@@ -5,7 +5,7 @@ import type { PinoTransportOptions } from '../../src/pino/index.js'
 import { startTransport } from '../../src/pino/transport.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { systemClock } from '../../src/util/clock.js'
-import { range } from '../contract/fixture.js'
+import { range } from '../system/contract/fixture.js'
 import { numbersOf } from './app.js'
 
 export const until = (condition: () => unknown) => vi.waitUntil(condition, { timeout: 60_000, interval: 5 })

@@ -1,9 +1,9 @@
-// Which lines the transport moves or skips, and what an exit sends. test/simulation/pino combines these situations.
+// Which lines the transport moves or skips, and what an exit sends. test/system/simulation/pino combines these situations.
 import { describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { range } from '../contract/fixture.js'
 import { type Received, startSink } from '../http/sink.js'
-import { Random } from '../simulation/random.js'
+import { range } from '../system/contract/fixture.js'
+import { Random } from '../system/simulation/random.js'
 import { numbersOf } from './app.js'
 import { openTransport, sortedNumbersOf, until } from './in-process.js'
 

@@ -8,10 +8,10 @@ import transport from '../../src/pino/index.js'
 import { resolveOptions } from '../../src/pino/options.js'
 import { startTransport } from '../../src/pino/transport.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
-import { range } from '../contract/fixture.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { walError } from '../helpers/waiting.js'
 import { startSink } from '../http/sink.js'
+import { range } from '../system/contract/fixture.js'
 import { numbersOf, programDirectory, startApp } from './app.js'
 
 it('keeps the lines of an exit and an uncaught error during an outage, and sends them at the next start', async () => {

@@ -2,10 +2,10 @@ import { beforeEach, describe } from 'vitest'
 import type { Log } from '../../src/core/backend.js'
 import { internalsOf } from '../../src/core/internals.js'
 import type { StreamInputOptions, Wal } from '../../src/index.js'
-import type { ControlledLogOptions } from '../contract/controlled-log.js'
-import { streamInputSuite } from '../contract/stream-input-suite.js'
-import { writableSuite } from '../contract/writable-suite.js'
 import { IS_WINDOWS } from '../helpers/platform.js'
+import type { ControlledLogOptions } from '../system/contract/controlled-log.js'
+import { streamInputSuite } from '../system/contract/stream-input-suite.js'
+import { writableSuite } from '../system/contract/writable-suite.js'
 import { openInRole, ROLES } from './roles.js'
 
 const INAPPLICABLE = [

@@ -1,7 +1,7 @@
 import { expect, vi } from 'vitest'
 import type { AppendableWal, ReadableWal } from '../../src/index.js'
 import { BaseCursor } from '../../src/log/reading/base-cursor.js'
-import { range } from '../contract/fixture.js'
+import { range } from '../system/contract/fixture.js'
 
 const [TAILS, COMMITS] = [50, 20]
 

@@ -6,11 +6,11 @@ import type { FileLog } from '../../../src/file-log/file-log.js'
 import { findDeletedEntries } from '../../../src/file-log/reading/deletion-search.js'
 import { followWal, text, type Wal, type WalReader } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
-import { appendKeys, versionsOf } from '../../contract/deletion-suite.js'
-import { range } from '../../contract/fixture.js'
 import { directory, openLog } from '../../helpers/open-log.js'
 import { walError } from '../../helpers/waiting.js'
 import { ArchiveFixture, shippedLog } from '../../ship/fixture.js'
+import { appendKeys, versionsOf } from '../../system/contract/deletion-suite.js'
+import { range } from '../../system/contract/fixture.js'
 import { FORMATS } from './fixture.js'
 
 /** In two sealed segments: 'a' is deleted, 'b' starts at version 2, and 'c' is untouched. */

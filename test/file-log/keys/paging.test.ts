@@ -3,9 +3,9 @@ import { internalsOf } from '../../../src/core/internals.js'
 import type { Wal } from '../../../src/core/types.js'
 import { json } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
-import { range } from '../../contract/fixture.js'
-import { CountingFileSystem } from '../../guard/counting-file-system.js'
 import { openLog } from '../../helpers/open-log.js'
+import { range } from '../../system/contract/fixture.js'
+import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
 
 const keyIndexOf = (wal: Wal<string>) => internalsOf(wal)!.log.keyIndex
 

@@ -4,10 +4,10 @@ import type { LogBackend } from '../../../src/core/backend.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import { followWal, json, text, type Wal } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
-import { collectData, range } from '../../contract/fixture.js'
 import { directory, openLog } from '../../helpers/open-log.js'
 import { walError } from '../../helpers/waiting.js'
 import { ArchiveFixture, shippedLog } from '../../ship/fixture.js'
+import { collectData, range } from '../../system/contract/fixture.js'
 import { FORMATS, sequences } from './fixture.js'
 
 const advance = (wal: Wal<string>, sequence: number, id = 'p') => wal.appendBatch([], { producer: { id, sequence } })

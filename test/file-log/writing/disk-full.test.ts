@@ -2,10 +2,10 @@ import { describe, expect, it } from 'vitest'
 import type { WalOptions } from '../../../src/core/types.js'
 import { DiskSwitch } from '../../../src/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
-import { range } from '../../contract/fixture.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { openLog } from '../../helpers/open-log.js'
 import { turns, until, walError } from '../../helpers/waiting.js'
+import { range } from '../../system/contract/fixture.js'
 
 async function setUp(options: WalOptions = {}) {
   const fs = new SimulatedFileSystem()

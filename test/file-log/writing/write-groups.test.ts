@@ -4,9 +4,9 @@ import { selectWriteGroup } from '../../../src/file-log/writing/file-writer.js'
 import type { PendingCommit } from '../../../src/file-log/writing/pending-commit.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../../src/testing/simulation/operation.js'
-import { collectEntries } from '../../contract/fixture.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { type BytesWal, type LogOptions, openBytes } from '../../helpers/open-log.js'
+import { collectEntries } from '../../system/contract/fixture.js'
 
 const COMMIT_BYTES = 2000
 const ENTRIES = 110

@@ -7,8 +7,8 @@ import { readFully, readFullySync } from '../../../src/file-system/transfer.js'
 import { CompressedFile } from '../../../src/segments/reading/compressed-file.js'
 import { openSegment, openSegmentSync } from '../../../src/segments/reading/open-segment.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
-import { CountingFileSystem } from '../../guard/counting-file-system.js'
 import { compressed } from '../../helpers/compressed.js'
+import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
 
 const BLOCK = 16 << 10
 const PATH = '/segment.wal'

@@ -8,11 +8,11 @@ import {
 import { TwoSlotFile } from '../../../src/file-system/two-slot-file.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { nextTurn } from '../../../src/util/timers.js'
-import { CountingFileSystem } from '../../guard/counting-file-system.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, directory, type LogOptions, openLog } from '../../helpers/open-log.js'
 import { flipBit, segmentsIn } from '../../helpers/small-log.js'
 import { useTuning } from '../../helpers/use-tuning.js'
+import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
 
 useTuning({ recoveryStartBytes: 2048, preallocation: { afterBytes: Infinity, maxBytes: 0 } })
 const track = closeAfterEach(() => undefined)

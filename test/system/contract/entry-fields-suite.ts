@@ -1,0 +1,36 @@
+import { Readable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import { describe, expect, test } from 'vitest'
+import type { EntryOptions } from '../../../src/core/types.js'
+import { walError } from '../../helpers/waiting.js'
+import { collectEntries, type FixtureFactory } from './fixture.js'
+
+/** `deletes` is stored as `firstVersion`, and has its own suite. */
+type Field = Exclude<keyof EntryOptions, 'deletes'>
+
+/** Two values of each field. A new field does not compile until it is listed here. */
+const VALUES: { [Name in Field]: [EntryOptions[Name], EntryOptions[Name]] } = {
+  term: [3, 4],
+  timestamp: [1000, 2000],
+  key: ['a', 'b'],
+  headers: [{ a: '1' }, { a: '2' }],
+}
+
+export function entryFieldsSuite(createFixture: FixtureFactory): void {
+  describe('each entry field', () => {
+    test.each(Object.entries(VALUES))('%s survives a replay and a resumed import', async (name, [value, other]) => {
+      const fixture = createFixture()
+      let wal = await fixture.open()
+      const importWith = (value: unknown) =>
+        pipeline(Readable.from([{ data: 'x', [name]: value }]), wal.writable({ input: 'entry', producer: { id: 'p' } }))
+      await importWith(value)
+      await wal.append('y', { [name]: other })
+      await wal.close()
+
+      wal = await fixture.open()
+      await importWith(value)
+      await walError(importWith(other), 'WAL_MISMATCH')
+      expect(await collectEntries(wal.replay())).toMatchObject([{ [name]: value }, { [name]: other }])
+    })
+  })
+}

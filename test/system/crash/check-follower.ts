@@ -1,0 +1,26 @@
+import { text } from '../../../src/codec/encodings/encoding.js'
+import type { Encoding, WalReader } from '../../../src/core/types.js'
+import { follow } from '../../../src/file-log/follow.js'
+import { ImmediateClock } from '../../helpers/immediate-clock.js'
+import { DIRECTORY, type Harness } from './harness.js'
+import { Violation } from './violation.js'
+
+/** Checks that a follower sees exactly the recovered entries. openWal() publishes all of them as durable. */
+export async function checkFollower({ fs, oracle }: Harness): Promise<void> {
+  const encoding = text() as unknown as Encoding<never, unknown>
+  const { wal } = await follow(DIRECTORY, { encoding, fileSystem: fs.killImage({ seed: 0 }) }, new ImmediateClock())
+  const { entries } = oracle.current
+  const from = wal.firstIndex
+  const expected = entries.filter(({ index, erased }) => index >= from && !erased)
+  let next = 0
+  try {
+    for await (const { index, data } of (wal as WalReader<string>).replay()) {
+      const entry = expected[next++]
+      if (entry?.index !== index || entry.data !== data)
+        throw new Violation(`a follower read entry ${index}, expected ${entry?.index ?? 'none'}`)
+    }
+  } finally {
+    await wal.close()
+  }
+  if (next !== expected.length) throw new Violation(`a follower read ${next} of ${expected.length} recovered entries`)
+}

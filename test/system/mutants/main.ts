@@ -1,0 +1,57 @@
+import { readFileSync } from 'node:fs'
+import { parseArgs, stripVTControlCharacters } from 'node:util'
+import { runNode } from '../../helpers/process.js'
+import type { Mutant } from './mutant.js'
+import { MUTANTS } from './table.js'
+
+/**
+ * Applies each mutant in turn and runs the suites that must detect it.
+ * Usage: npm run mutants -- [--table name]... [--sample n] [part of a mutant's name or source path]...
+ */
+const { values, positionals: filters } = parseArgs({
+  options: { table: { type: 'string', multiple: true }, sample: { type: 'string', default: '1' } },
+  allowPositionals: true,
+})
+const candidates = values.table === undefined ? MUTANTS : (await Promise.all(values.table.map(loadTable))).flat()
+const selected = candidates.filter((mutant, i) => i % Number(values.sample) === 0 && matchesFilters(mutant))
+const VITEST = ['node_modules/vitest/vitest.mjs', 'run', '--bail=1', '--experimental.fsModuleCache']
+
+let killed = 0
+for (const mutant of selected) {
+  const started = Date.now()
+  const { outcome, detail } = await run(mutant)
+  if (outcome === 'killed') killed++
+  console.log(`${outcome} in ${((Date.now() - started) / 1000).toFixed(1)} s: ${mutant.name}\n  ${detail}`)
+}
+console.log(`mutants killed: ${killed} of ${selected.length}`)
+process.exitCode = killed > 0 && killed === selected.length ? 0 : 1
+
+/** `name` is a file in `tables/`, without its extension. */
+async function loadTable(name: string): Promise<Mutant[]> {
+  const exported: Record<string, Mutant[]> = await import(`./tables/${name}.js`)
+  return Object.values(exported).flat()
+}
+
+function matchesFilters({ name, file }: Mutant): boolean {
+  return filters.length === 0 || filters.some(part => name.includes(part) || file.includes(part))
+}
+
+/** Runs the suites in order until a test fails. A mutant that fails only because it is not valid code proves nothing. */
+async function run({ name, file, from, suites, tests }: Mutant) {
+  if (readFileSync(file, 'utf8').split(from).length !== 2)
+    return { outcome: 'INVALID', detail: `its source text does not occur exactly once in ${file}` }
+  process.env['WALRUS_MUTANT'] = name
+  const narrowing = tests === undefined ? [] : ['--testNamePattern', tests]
+  for (const suite of suites) {
+    const result = await runNode([...VITEST, ...narrowing, suite], { cwd: process.cwd(), timeoutMs: 600_000 })
+    if (result.ended === 0) continue
+    const output = stripVTControlCharacters(result.output)
+    const test = /^ *FAIL +(.* > .*)$/m.exec(output)?.[1]
+    const reason = /^\w*Error: .*$/m.exec(output)?.[0] ?? `ended with ${result.ended}`
+    // An endless loop fails no test, but eventually exhausts the worker's heap.
+    const hasFailed = test !== undefined || output.includes('heap out of memory')
+    const isValid = hasFailed && !/is not defined|^TypeError: .* is not a function/.test(reason)
+    return { outcome: isValid ? 'killed' : 'INVALID', detail: `${test ?? suite}: ${reason.slice(0, 160)}` }
+  }
+  return { outcome: 'SURVIVED', detail: suites.join(', ') }
+}

@@ -1,0 +1,58 @@
+import type { Mutant } from '../mutant.js'
+
+export const WRITING: readonly Mutant[] = [
+  {
+    name: 'a segment accepts entries above its stored limit',
+    file: 'src/file-log/writing/file-writer.ts',
+    from: 'return store.limitsGrew && commits.some(',
+    to: 'return false && commits.some(',
+    suites: ['test/segments/recovery/limits.test.ts'],
+  },
+  {
+    name: 'an entry in the middle ends its batch',
+    file: 'src/log/writing/commit-builder.ts',
+    from: 'i === count - 1 ? FLAG_ENDS_BATCH : 0',
+    to: 'FLAG_ENDS_BATCH',
+    suites: [
+      'test/system/contract/wal.test.ts',
+      'test/system/contract/wal.integration.test.ts',
+      'test/file-log/reading/slices.test.ts',
+    ],
+  },
+  {
+    name: 'a write spans a rotation',
+    file: 'src/file-log/writing/file-writer.ts',
+    from: 'if (isTask(item) || item === openCommit || item.rotateBefore) break',
+    to: 'if (isTask(item) || item === openCommit) break',
+    suites: ['test/file-log/writing/write-groups.test.ts'],
+  },
+  {
+    name: 'an open commit joins a combined write',
+    file: 'src/file-log/writing/file-writer.ts',
+    from: 'if (isTask(item) || item === openCommit || item.rotateBefore) break',
+    to: 'if (isTask(item) || item.rotateBefore) break',
+    suites: ['test/file-log/writing/write-groups.test.ts'],
+  },
+  {
+    name: 'a commit is acknowledged without a sync',
+    file: 'src/file-log/writing/file-writer.ts',
+    from: 'if (syncing !== undefined) await syncing',
+    to: '',
+    suites: [
+      'test/system/contract/wal.test.ts',
+      'test/system/contract/wal.integration.test.ts',
+      'test/system/guard/calls.integration.test.ts',
+    ],
+  },
+  {
+    name: 'a partial write is not rolled back',
+    file: 'src/file-log/writing/file-writer.ts',
+    from: 'if (isHead) await this.#discardPartialWrite()',
+    to: '',
+    suites: [
+      'test/system/contract/wal.test.ts',
+      'test/system/contract/wal.integration.test.ts',
+      'test/file-log/writing/disk-full.test.ts',
+    ],
+  },
+]

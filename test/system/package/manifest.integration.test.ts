@@ -1,0 +1,27 @@
+import { existsSync, readFileSync } from 'node:fs'
+import { describe, expect, it } from 'vitest'
+import { assertBuildIsFresh, fromRoot } from '../../helpers/project.js'
+
+const manifest = JSON.parse(readFileSync(fromRoot('package.json'), 'utf8'))
+
+describe('package.json', () => {
+  it('exports only files that the build produces', () => {
+    assertBuildIsFresh()
+    const files = JSON.stringify([manifest.exports, manifest.typesVersions]).match(/\.\/dist\/[^"]+/g) ?? []
+    expect(files.length).toBeGreaterThan(10)
+    expect(files.filter(file => !existsSync(fromRoot(file)))).toEqual([])
+  })
+
+  it('has a changelog entry for its version', () => {
+    expect(readFileSync(fromRoot('CHANGELOG.md'), 'utf8')).toContain(`\n## [${manifest.version}]\n`)
+  })
+
+  it('accepts any version of RxJS, because npm rejects a prerelease for every other range', () => {
+    expect(manifest.peerDependencies.rxjs).toBe('*')
+  })
+
+  it('has no install scripts', () => {
+    expect(Object.keys(manifest.scripts)).not.toContain('prepare')
+    expect(Object.keys(manifest.scripts).filter(name => /install$/.test(name))).toEqual([])
+  })
+})

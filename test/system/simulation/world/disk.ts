@@ -1,0 +1,126 @@
+import { SimulatedFileSystem, type SimulatedOperation } from '../../../../src/testing/index.js'
+import { Random } from '../random.js'
+import { after, clock, never, productTimers, sleep } from '../time.js'
+
+const SECTOR_BYTES = 512
+const HEADER_BYTES = 4096
+
+export interface Place {
+  path: string
+  /** At most half of the file, which may be compressed. */
+  bytesBeforeEnd: number
+}
+
+const positionIn = ({ length }: Buffer, { bytesBeforeEnd }: Place) => Math.max(length - bytesBeforeEnd, length >> 1)
+
+/** A simulated file system that can be slow, full or damaged, and that counts its work. */
+export class Disk {
+  /** Replaced by each crash. */
+  fileSystem: SimulatedFileSystem
+  operations = 0
+  segmentBytesRead = 0
+  /** When the latest shortage of space ends or has ended. */
+  fullUntil = -Infinity
+  firstFullAt = Infinity
+  /** Called just before a file is deleted. */
+  onUnlink: ((path: string) => void) | undefined
+  readonly #latencyMs: number
+  readonly #random: Random
+  #badSectors: { path: string; position: number; until: number }[] = []
+
+  constructor(seed: number, latencyMs: number) {
+    this.#latencyMs = latencyMs
+    this.#random = new Random(seed)
+    this.fileSystem = this.#mount(new SimulatedFileSystem({ seed }))
+  }
+
+  /** Ends the process, by power loss or by SIGKILL. The seed decides which unfinished writes survive. */
+  crash(how: 'crash' | 'kill', seed: number): void {
+    const previous = this.fileSystem
+    this.fileSystem = this.#mount(previous[how]({ seed }))
+    previous.slow = never
+    for (const timer of productTimers()) timer.cancel()
+  }
+
+  fill(freeBytes: number, until: number): void {
+    this.firstFullAt = Math.min(this.firstFullAt, clock.now)
+    this.fullUntil = Math.max(this.fullUntil, until)
+    this.fileSystem.capacityBytes = this.fileSystem.usedBytes + freeBytes
+    after(until - clock.now, () => {
+      if (this.fullUntil === until) this.fileSystem.capacityBytes = Infinity
+    })
+  }
+
+  /** Operations on the paths with this prefix do not complete until then. */
+  stall(prefix: string, until: number): void {
+    const { fileSystem } = this
+    const { slow } = fileSystem
+    fileSystem.slow = operation =>
+      clock.now < until && operation.path.startsWith(prefix) ? sleep(until - clock.now) : slow?.(operation)
+  }
+
+  exists(path: string): boolean {
+    return this.#contents(path) !== undefined
+  }
+
+  isInHeader(place: Place): boolean {
+    const contents = this.#contents(place.path)
+    return contents !== undefined && positionIn(contents, place) < HEADER_BYTES
+  }
+
+  /** Reads of this sector fail with EIO. */
+  breakSector(place: Place, until: number): void {
+    const contents = this.#contents(place.path)
+    if (contents) this.#badSectors.push({ path: place.path, position: positionIn(contents, place), until })
+  }
+
+  /** Flips a bit in place. Returns a function that restores the file, unless it has been deleted or rewritten. */
+  flipBit(place: Place): () => void {
+    const { path } = place
+    const original = this.#contents(path)
+    if (original === undefined) return () => {}
+    const position = positionIn(original, place)
+    const damaged = Buffer.from(original)
+    damaged[position]! ^= 1 << this.#random.below(8)
+
+    const copyByte = (from: Buffer) => {
+      const file = this.fileSystem.openSync(path, 'write')
+      file.writeSync!(from, position, 1, position)
+      this.fileSystem.syncAll()
+      file.closeSync()
+    }
+    copyByte(damaged)
+    return () => {
+      const start = Math.max(0, position - 16)
+      const around = (bytes: Buffer) => bytes.subarray(start, position + 1)
+      if (around(this.#contents(path) ?? original).equals(around(damaged))) copyByte(original)
+    }
+  }
+
+  #contents(path: string): Buffer | undefined {
+    const slash = path.lastIndexOf('/')
+    const exists = this.fileSystem.listSync(path.slice(0, slash)).includes(path.slice(slash + 1))
+    return exists ? this.fileSystem.contents(path) : undefined
+  }
+
+  #mount(fileSystem: SimulatedFileSystem): SimulatedFileSystem {
+    if (this.#latencyMs > 0) fileSystem.slow = () => sleep(this.#latencyMs * (0.5 + this.#random.next()))
+    // The filter of a fault is the only hook that also sees reads.
+    fileSystem.failNth(1, { sticky: true, filter: operation => this.#countAndFail(operation) })
+    return fileSystem
+  }
+
+  #countAndFail({ kind, path, position = 0, length = 0 }: SimulatedOperation): boolean {
+    this.operations++
+    if (kind === 'unlink') this.onUnlink?.(path)
+    if (kind !== 'read') return false
+    if (/\/\d{8}/.test(path)) this.segmentBytesRead += length
+    return this.#badSectors.some(
+      bad =>
+        bad.until > clock.now &&
+        bad.path === path &&
+        position < bad.position + SECTOR_BYTES &&
+        position + length > bad.position,
+    )
+  }
+}
