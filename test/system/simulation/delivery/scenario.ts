@@ -89,6 +89,8 @@ export interface Actions {
   copy: object
   clockStep: { byMs: number }
   diskFull: { freeBytes: number; forMs: number }
+  /** Only for stored scenarios, and for a few seconds: the liveness oracles do not know of it. */
+  stallDeadLetterSyncs: { forMs: number }
   badSector: { fraction: number; forMs: number }
   flipBit: { fraction: number; forMs: number }
   /** A release whose decoder fails for every nth entry. */

@@ -232,6 +232,8 @@ export function stepsOf(service: Service): Steps {
       disk.fill(freeBytes, endOf(forMs))
     },
 
+    stallDeadLetterSyncs: ({ forMs }) => disk.stall('/dead-letters', endOf(forMs), 'sync'),
+
     badSector: whileUp(async ({ fraction, forMs }) => {
       const place = damage(fraction, endOf(forMs))
       if (place === undefined) return

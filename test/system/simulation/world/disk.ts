@@ -51,12 +51,14 @@ export class Disk {
     })
   }
 
-  /** Operations on the paths with this prefix do not complete until then. */
-  stall(prefix: string, until: number): void {
+  /** Operations on the paths with this prefix do not complete until then. `kind` limits this to one kind. */
+  stall(prefix: string, until: number, kind?: SimulatedOperation['kind']): void {
     const { fileSystem } = this
     const { slow } = fileSystem
-    fileSystem.slow = operation =>
-      clock.now < until && operation.path.startsWith(prefix) ? sleep(until - clock.now) : slow?.(operation)
+    fileSystem.slow = operation => {
+      const isHit = operation.path.startsWith(prefix) && (kind === undefined || operation.kind === kind)
+      return isHit && clock.now < until ? sleep(until - clock.now) : slow?.(operation)
+    }
   }
 
   exists(path: string): boolean {
