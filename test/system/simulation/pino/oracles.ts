@@ -79,6 +79,9 @@ export class Oracles {
         else if (tookMs >= 3 * SECOND && laterBytes > maxBytes / 2) line.hazard = 'pinoFullBuffer'
         else if (canStall) line.hazard = 'pinoStalledFlush'
         else this.#run.alarm('safety:flushed-line-not-on-disk', `line ${line.id}`)
+      } else if ((wasStalled || tookMs >= 5 * SECOND) && this.#directory.wasFullLately) {
+        // Its bytes can belong to a batch that the full disk has cut short.
+        line.hazard ??= 'pinoStalledFlush'
       }
       laterBytes += line.text.length
     }
