@@ -211,6 +211,8 @@ export function stepsOf(service: Service): Steps {
         if (result?.value.lostConsumers.length === 0) {
           service.directory = target
           service.cutAt = clock.now
+          // A copy erases what deletions hide, so a seek() does not bring that back.
+          for (const message of model.hiddenUpTo(Infinity)) message.mayBeErased = true
           for (const { ledger, isConcurrent, name } of consumers) {
             const checkpointIndex = checkpoints.find(known => known.name === name)?.checkpointIndex ?? 0
             if (isConcurrent) ledger.allowRepeats('droppedHint', ({ index }) => index! > checkpointIndex)
