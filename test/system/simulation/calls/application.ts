@@ -1,5 +1,6 @@
 // A service on shareWal(): its processes make calls at a steady rate, while overloads, handovers and faults happen.
 import { health } from '../../../../src/index.js'
+import { allows } from '../exceptions.js'
 import { Random } from '../random.js'
 import { type Application, type Run, type Scenario, withoutValues } from '../run.js'
 import { after, clock, SECOND, sleep } from '../time.js'
@@ -112,7 +113,10 @@ class Service {
     await member.wal!.close().catch(error => {
       this.#failedWithout(['fillDisk'], startedAt, `liveness:close-failed:${withoutValues(error.message)}`)
     })
-    if (member.isInOnOwner) this.#failedWithout(FAULTS, startedAt, 'liveness:closed-before-onOwner')
+    // The commands of onOwner wait behind a hidden queue too, and close() waits only `timeoutMs` for them.
+    const hasTimedOut = this.#history.hasHiddenQueue && clock.now - startedAt >= this.#plan.timeoutMs
+    if (member.isInOnOwner && !allows('slowOnOwner', hasTimedOut))
+      this.#failedWithout(FAULTS, startedAt, 'liveness:closed-before-onOwner')
     // It waits for onOwner, for its own calls and for the running functions.
     const isSlow = clock.now - startedAt > 3 * this.#plan.timeoutMs && !this.#history.hasHiddenQueue
     if (isSlow) this.#failedWithout(FAULTS, startedAt, 'liveness:slow-close')
