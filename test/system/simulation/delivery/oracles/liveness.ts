@@ -51,9 +51,11 @@ function pausesOnlyForAHolder(service: Service): void {
     if (status === 'failed') run.alarm('liveness:log-failed', reasons[0])
     if (status !== 'paused') return void (openAt = clock.now)
 
-    const hasHolder = service.wal
-      .consumers()
-      .some(({ name, lagEntries }) => service.consumer(name).isHeld && lagEntries)
+    // After a cut, a consumer can owe entries although it shows no lag.
+    const hasHolder = service.wal.consumers().some(({ name, lagEntries }) => {
+      const { isHeld, ledger } = service.consumer(name)
+      return isHeld && (lagEntries > 0 || ledger.heads().length > 0)
+    })
     excuses.note({
       pausedLog: hasHolder && service.plan.wal.retention?.whenFull !== 'drop-oldest',
       fullDisk: service.disk.fullUntil > clock.now,

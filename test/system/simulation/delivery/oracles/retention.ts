@@ -132,7 +132,11 @@ function deletesWhatIsDue(service: Service): void {
     const isDue = isOld || segments.length > (deleteConsumed ? 1 : (maxSegments ?? Infinity) + splits.length)
 
     const last = Math.min(lastIndex, service.wal.lastIndex)
-    const isHeld = consumers.some(({ isHeld, handle }) => isHeld && (handle?.checkpointIndex ?? 0) < last)
+    // After a cut, a checkpoint can be beyond entries that its consumer still owes.
+    const isHeld = consumers.some(
+      ({ isHeld, handle, ledger }) =>
+        isHeld && ((handle?.checkpointIndex ?? 0) < last || (ledger.heads()[0]?.index ?? Infinity) <= last),
+    )
     const canDelete = !isHeld && service.backups.size === 0 && pausedAt < clock.now
     if (!isDue || !canDelete || due.name !== name) due = { name, since: clock.now }
     else if (since(due.since, service.openedAt) > patienceMs) service.run.alarm('retention:deleted-late', name)
