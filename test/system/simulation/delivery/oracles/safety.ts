@@ -167,7 +167,9 @@ function reportsOnlyRealLosses(service: Service, consumer: Consumer): void {
   consumer.on('lost', loss => {
     const { firstIndex, lastIndex, key } = loss
     const detail = JSON.stringify(loss)
-    if (lastIndex >= service.wal.firstIndex) consumer.alarm('safety:retained-entry-reported-lost', detail)
+    // A follower sees reset() only at its next poll.
+    const retainedFrom = Math.max(service.wal.firstIndex, consumer.log.firstIndex)
+    if (lastIndex >= retainedFrom) consumer.alarm('safety:retained-entry-reported-lost', detail)
     if (!service.mayLose(consumer, lastIndex)) consumer.alarm('safety:hold-ignored', detail)
 
     const messages = service.model.between(firstIndex, lastIndex)
