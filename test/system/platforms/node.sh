@@ -9,7 +9,7 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 name=$1
 shift
-at=$(realpath -m "$here/../../build/tools/platforms/$name")
+at=$(realpath -m "$here/../../../build/tools/platforms/$name")
 
 if [ "$name" != macos ] && [ ! -e "$at/node/bin" ]; then
   echo "$name is not installed. Run as root: bash scripts/install-platforms.sh $name" >&2
