@@ -211,6 +211,8 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', tested
     expect(rest).toEqual(['entry 5', 'new 6', 'new 7', 'new 8', 'new 9', 'new 10', 'new 11', 'new 12'])
     await until(() => waiting.seen.length === 1)
     expect(waiting.seen).toEqual(['new 12'])
+    // Events are emitted on the next tick, and the reads above can finish within this one.
+    await until(() => truncated.length > 0)
     expect(truncated).toContainEqual({ firstIndex: 1, lastIndex: 5, side: 'after' })
   })
 
