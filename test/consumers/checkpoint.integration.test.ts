@@ -155,6 +155,27 @@ describe('a checkpoint', () => {
     await reopened.close()
   })
 
+  it('does not wait for the entry that replaces a truncated one, which a full disk holds back', async () => {
+    const { wal, fs } = await open({ reserveBytes: 0 })
+    await fill(wal, 3)
+    const consumer = wal.consumer('view')
+    await consumer.checkpoint(1)
+    await consumer.chunks().next()
+    await wal.truncateAfter(2)
+
+    fs.capacityBytes = fs.usedBytes
+    const replacing = wal.append('x'.repeat(100_000))
+    await until(() => wal.status === 'paused')
+    await consumer.checkpoint()
+
+    fs.capacityBytes = Number.POSITIVE_INFINITY
+    await wal.resume()
+    await replacing
+    const { wal: reopened } = await open({}, { fs: fs.crash({ seed: 0 }) })
+    expect(await walError(runUntil(reopened.consumer('view'), 4), 'WAL_TRUNCATED')).toMatchObject({ firstIndex: 3 })
+    await reopened.close()
+  })
+
   it('is stored in the directory option, which is created if missing', async () => {
     const { wal, fs } = await open()
     await fill(wal, 5)
