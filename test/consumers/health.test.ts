@@ -133,6 +133,24 @@ describe('health()', () => {
     await wal.close()
   })
 
+  it('counts the entries that replace truncated ones as pending, while a call hangs', async () => {
+    const clock = new ManualClock()
+    const wal = await filled(9, { clock })
+    const consumer = wal.consumer('view')
+    const { promise, resolve } = deferred<void>()
+    const running = consumer.run(({ firstIndex }) => firstIndex === 9 && promise, { chunkMaxEntries: 1 })
+    await consumer.waitForProcessed(8)
+
+    await wal.truncateAfter(2)
+    await wal.append('replacement')
+    await turns()
+    clock.advance(60_000)
+    const { reasons } = health(wal)
+    resolve()
+    await expect(running).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+    expect(reasons).toEqual([expect.stringContaining('the log ends at 3. The log was truncated')])
+  })
+
   it('applies stallTimeoutMs to an open consumer that never reads, but not to a closed one', async () => {
     const clock = new ManualClock()
     const { wal } = await open({}, { clock })
