@@ -54,6 +54,22 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', tested
     format = testedFormat
   })
 
+  it("counts each byte once in its 'commit' events, across a rotation", async () => {
+    const fs = new SimulatedFileSystem()
+    const wal = await write(fs)
+    await wal.append('x'.repeat(10_000))
+    const follower = await follow(fs, { pollIntervalMs: 60_000 })
+    const sizes: number[] = []
+    follower.on('commit', ({ bytes }) => sizes.push(bytes))
+
+    await wal.rotate()
+    await wal.append('small')
+    await follower.catchUp()
+    await until(() => sizes.length > 0)
+    expect(sizes[0]).toBeGreaterThan(0)
+    expect(sizes[0]).toBeLessThan(1000)
+  })
+
   it('reads existing and new durable entries', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await write(fs)
