@@ -2,6 +2,7 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { repairWal } from '../../src/admin/index.js'
+import { internalsOf } from '../../src/core/internals.js'
 import { followWal, json, type ReadableWal, type ReadModelOptions, readModel, type Wal } from '../../src/index.js'
 import { shareWal } from '../../src/shared/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
@@ -267,6 +268,15 @@ export function readModelSuite(connect: (path: string) => Database): void {
     await fill(wal, 2)
     await wal.truncateBefore(15)
     expect(await walError(view.catchUp(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
+  })
+
+  it("builds from what is left with from: 'start', if the first entries are removed during the read", async () => {
+    const wal = await open({ sync: 'never' })
+    await fill(wal, 10)
+    // The call syncs the log after it has chosen where to start.
+    const { log } = internalsOf(wal)!
+    vi.spyOn(log, 'syncCommitted').mockImplementationOnce(() => wal.truncateBefore(4))
+    expect(await sums(wal, { from: 'start' }).current()).toBe(7)
   })
 
   it('continues after reset() only if it has applied exactly the entries before the next index', async () => {
