@@ -136,6 +136,7 @@ class Service {
 
   #perform(step: Step): void {
     this.#run.trace('step', step)
+    this.#history.performedAt.set(step, clock.now)
     const until = step.at + step.forMs
     const member = this.#available().find(({ wal }) => wal!.isOwner !== Boolean(step.other))
 

@@ -1,6 +1,6 @@
+// What has happened in a run, for the oracles.
 import { allows } from '../exceptions.js'
 import { SECOND } from '../time.js'
-// What has happened in a run, for the oracles.
 import type { Plan, Step } from './generate.js'
 
 export interface Call {
@@ -32,6 +32,8 @@ export class History {
   readonly calls: Call[] = []
   /** For each period of ownership, a function that returns its `stats().refusedCalls`. */
   readonly refusalCounts: (() => number)[] = []
+  /** All processes share one clock, so functions that compute can make a step late. */
+  readonly performedAt = new Map<Step, number>()
   /** The last entry that the consumer of `onOwner` has handled. */
   handledIndex = 0
   /** The most functions that have run at once in one process. */
@@ -43,8 +45,9 @@ export class History {
 
   /** Whether one of these steps was in progress at some moment between two times. */
   had(names: readonly Step['do'][], from: number, to: number): boolean {
-    const endOf = ({ do: name, at, forMs }: Step) =>
-      at + forMs + (allows('spaceBackoff', name === 'fillDisk') ? forMs + SECOND : 0)
+    const endOf = (step: Step) =>
+      Math.max(step.at + step.forMs, this.performedAt.get(step) ?? 0) +
+      (allows('spaceBackoff', step.do === 'fillDisk') ? step.forMs + SECOND : 0)
     return this.plan.steps.some(step => names.includes(step.do) && step.at <= to && endOf(step) >= from)
   }
 

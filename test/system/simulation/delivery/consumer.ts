@@ -66,6 +66,8 @@ interface ConsumerEvents {
   asked: Parameters<Exclude<RunOptions<Payload>['onError'], string | undefined>>
   letter: [message: Message, letter: Letter]
   giveUp: [message: Message]
+  /** A dead letter that began before a `seek()` has been stored. */
+  voidLetter: []
   /** `onLost` is called. */
   lost: [loss: Loss]
   /** The run has rejected. */
@@ -162,6 +164,11 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
   get isRunning(): boolean {
     return this.handle !== undefined && this.runs.size > 0 && this.runFailedAt < this.runStartedAt
+  }
+
+  /** Whether the run waits for work from before the last cut. Its checkpoint says nothing about the entries since. */
+  get isBehindCut(): boolean {
+    return [...this.busy].some(({ startedAt }) => startedAt <= this.#service.cutAt)
   }
 
   get usesHttp(): boolean {
@@ -272,7 +279,10 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
     while (this.handle === handle) {
       this.runStartedAt = clock.now
-      if (this.runs.size === 0) this.#resume('run')
+      // An earlier run frees the name before it has stored its checkpoint and settled.
+      const isInUse =
+        this.runs.size > 0 && this.log.consumers().some(({ name, active }) => name === this.name && active)
+      if (!isInUse) this.#resume('run')
       const run = {}
       this.runs.add(run)
       try {
@@ -488,6 +498,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   #stored(message: Message, { index }: Letter, isValid: boolean): void {
     this.unannounced.set(index, (this.unannounced.get(index) ?? 0) + 1)
     if (isValid) this.#giveUp(message, 'dead-letter')
+    else this.emit('voidLetter')
   }
 
   /** The event is the only trace of a skip, so the model believes it if the options and the calls explain it. */

@@ -162,8 +162,12 @@ export class Policy {
 
   #count({ lane, messages }: Call, isOpaque: boolean): Pick<Failure, 'attempt' | 'doublings'> {
     const previous = this.failures.get(lane)
-    if (isOpaque) return { attempt: [1, Infinity], doublings: [0, Infinity] }
-    if (previous === undefined) return { attempt: [1, 1], doublings: [0, 0] }
+    if (isOpaque || this.#isOpaque(previous?.call.messages ?? []))
+      return { attempt: [1, Infinity], doublings: [0, Infinity] }
+    // A backoff that began without a call passes to the next entry, if the undecodable one is removed.
+    const { runStartedAt, log } = this.#consumer
+    const mayInherit = this.#service.badDecoder.until > runStartedAt && log.firstIndex > 1
+    if (previous === undefined) return { attempt: [1, 1], doublings: [0, mayInherit ? Infinity : 0] }
 
     const next = ([least, most]: Range): Range => [least + 1, most + 1]
     const [attempt, doublings] = [next(previous.attempt), next(previous.doublings)]

@@ -229,6 +229,8 @@ export class Service extends EventEmitter<ServiceEvents> {
     for (const consumer of this.consumers) consumer.abandon()
 
     await this.attempt('close', () => this.wal.close())
+    // The model reads each dead letter back at its 'commit' event, which can still be on its way.
+    await sleep(0)
     await this.attempt('closeDeadLetters', async () => this.deadLetters?.close())
     await this.attempt('closeFollower', async () => this.follower?.close())
     await sleep(2 * SECOND)

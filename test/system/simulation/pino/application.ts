@@ -155,6 +155,11 @@ class World {
         return this.#disk.fill(step.freeBytes, clock.now + step.ms)
       case 'damage':
         return this.#directory.damage(step.what, this.#random)
+      case 'failSync':
+        return this.#disk.failNextSync(
+          path => path.endsWith('.wal') && !path.includes('/refused/'),
+          () => this.#oracles.onFailedSync(),
+        )
       default:
         for (const process of this.#processes) process.kill()
         this.#running.clear()

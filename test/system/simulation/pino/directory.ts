@@ -89,7 +89,8 @@ export class Directory {
   /** After everything has been delivered. Recovery can add empty segments, and an adoption can end before retention runs. */
   checkEmptied(run: Run): void {
     const hasLines = (segment: string) => this.#read(segment).length > 0
-    const kept = this.#logs().find(log => this.#segments(log).filter(hasLines).length > 2)
+    const logs = this.#logs().filter(log => log === DIRECTORY || log.endsWith('/refused'))
+    const kept = logs.find(log => this.#segments(log).filter(hasLines).length > 2)
     if (kept !== undefined && this.damagedAt === Infinity) run.alarm('work:sent-lines-kept', kept)
   }
 

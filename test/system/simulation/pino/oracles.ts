@@ -12,6 +12,7 @@ export const DAY = 24 * 60 * MINUTE
 const REFUSALS = [400, 403, 413, 422]
 const MAX_BACKOFF_MS = 10 * SECOND
 const ADOPTION_INTERVAL_MS = 10 * SECOND
+const COUNT_MS = SECOND
 
 interface Config {
   run: Run
@@ -34,7 +35,9 @@ export class Oracles {
   readonly #directory: Directory
   /** Enough for a few dozen disk operations, such as opening a log or storing a checkpoint. */
   readonly #diskMs: number
-  #wasFull = false
+  /** Whether the disk was full, or an fsync has failed. */
+  #hasFailedWrites = false
+  #syncFailedAt = -Infinity
   #wasKilled = false
 
   constructor({ run, plan, lines, processes, directory }: Config) {
@@ -53,7 +56,7 @@ export class Oracles {
 
   /** A buffer that has failed can pass to another process, and its writer can take another. */
   get #hadDiskTrouble(): boolean {
-    return this.#wasFull || this.#isDamaged
+    return this.#hasFailedWrites || this.#isDamaged
   }
 
   /** The lines that the transport must still have. */
@@ -82,14 +85,26 @@ export class Oracles {
       } else if ((wasStalled || tookMs >= 5 * SECOND) && this.#directory.wasFullLately) {
         // Its bytes can belong to a batch that the full disk has cut short.
         line.hazard ??= 'pinoStalledFlush'
+      } else if (since(this.#syncFailedAt) <= tookMs && canStall) {
+        // Or to one whose fsync has failed, and that cannot be repeated.
+        line.hazard ??= 'pinoStalledFlush'
       }
       laterBytes += line.text.length
     }
   }
 
   onFill(): void {
-    this.#wasFull = true
+    this.#hasFailedWrites = true
     this.#doubtCheckpoints(Infinity)
+  }
+
+  /** The append that fails is repeated, although its lines can be on disk. */
+  onFailedSync(): void {
+    this.#hasFailedWrites = true
+    this.#syncFailedAt = clock.now
+    this.healsAt = Math.max(this.healsAt, clock.now)
+    for (const line of this.#lines) if (!line.isAnswered) line.copies *= 2
+    this.#doubtCheckpoints(2)
   }
 
   onKill(): void {
@@ -174,14 +189,14 @@ export class Oracles {
   checkProgress(): void {
     const running = this.#processes.filter(process => !process.hasEnded)
     if (running.length === 0 || this.#isDamaged) return
-    const calmAt = this.healsAt + (this.#wasFull ? 2 : 1) * (MAX_BACKOFF_MS + 2 * SECOND)
+    const calmAt = this.healsAt + (this.#hasFailedWrites ? 2 : 1) * (MAX_BACKOFF_MS + 2 * SECOND)
     const lastEnd = Math.max(
       ...this.#processes.map(({ startedAt, endingAt, hasEnded }) => (hasEnded ? endingAt : startedAt)),
     )
     const waitMs = (this.#options.lingerMs ?? 250) + (this.#plan.sinkLatencyMs ?? 1) + 2 * this.#diskMs
 
     for (const line of this.owed().filter(({ isAnswered }) => !isAnswered)) {
-      const isLeft = line.writer.hasEnded || this.#wasFull
+      const isLeft = line.writer.hasEnded || this.#hasFailedWrites
       const adoptionMs = 2 * ADOPTION_INTERVAL_MS + this.passMs + waitMs
       const idleMs = since(calmAt, this.progressAt, line.storedAt, isLeft ? lastEnd : 0)
       if (idleMs > (isLeft ? adoptionMs : waitMs))
@@ -222,7 +237,7 @@ export class Oracles {
 
     const own = this.#lines.filter(line => line.writer === exited)
     const newest = own.at(-1)
-    const canStore = !this.#directory.wasFullLately && !this.#isDamaged
+    const canStore = !this.#directory.wasFullLately && !this.#isDamaged && this.#syncFailedAt < exited.endingAt
     if (canStore && newest?.storedAt === Infinity && newest.hazard !== 'pinoLongLine')
       this.#run.alarm('safety:newest-lines-dropped-at-exit')
     // A line that has waited in memory is as safe as any other once it is stored.
@@ -240,7 +255,7 @@ export class Oracles {
     if (tookMs > timeoutMs + 2 * SECOND) this.#run.alarm('liveness:slow-exit', `${tookMs} ms`)
     const hasHurried = this.progressAt >= exited.endingAt || exited.endingAt < this.healsAt + 2 * SECOND
     if (hasUnsent && timeoutMs >= SECOND && !hasHurried) this.#run.alarm('liveness:exit-sends-nothing')
-    this.#checkRemaining(exited, own)
+    this.#checkRemaining(exited, own, tookMs >= timeoutMs + COUNT_MS - 1)
   }
 
   /** A process that has been alone in a healthy world, and had time to spare, has tried every refused line. */
@@ -252,9 +267,9 @@ export class Oracles {
   }
 
   /** An exit counts every buffer that no other process has open. */
-  #checkRemaining(exited: Process, own: readonly Line[]): void {
+  #checkRemaining(exited: Process, own: readonly Line[], ranOutOfTime: boolean): void {
     const isLast = this.#processes.every(process => process.hasEnded)
-    const owed = this.owed(isLast ? this.#lines : own)
+    const owed = this.owed(isLast && !allows('pinoSlowCount', ranOutOfTime) ? this.#lines : own)
     const moved = owed.filter(line => line.copies === 1 && since(line.refusals[0]?.at ?? Infinity) > 3 * SECOND)
     const atMost = this.#lines.reduce((sum, line) => sum + Math.max(0, line.copies - line.acceptances), 0)
 
@@ -268,6 +283,9 @@ export class Oracles {
   checkJob(line: Line, exitMs: number): void {
     const timeoutMs = Math.min(this.#options.exitTimeoutMs ?? SECOND, 8 * SECOND)
     if (this.#isDamaged || (this.#plan.diskLatencyMs ?? 0) > 5 || (line.hasArrived && exitMs < timeoutMs)) return
+    // The world mends the sink only until the owed lines have arrived. Others can have stayed, and fill a job's pass.
+    const tried = this.#lines.filter(({ refusals }) => since(refusals.at(-1)?.at ?? 0) <= exitMs)
+    if (line.hasArrived && this.#hasFailedWrites && this.owed(tried).length < tried.length) return
     if (allows('pinoShortExit', timeoutMs / (this.#plan.sinkLatencyMs ?? 1) < 12)) return
     this.#run.alarm(line.hasArrived ? 'liveness:short-jobs-wait' : 'liveness:short-jobs-blocked', `line ${line.id}`)
   }
@@ -298,7 +316,7 @@ export class Oracles {
 
   checkWork({ peak, requests, failedMs }: { peak: number; requests: number; failedMs: number }): void {
     // "at most twice as many buffers as processes that have run at once", and those that are left aside
-    const troubles = this.#plan.steps.filter(({ kind }) => kind === 'damage' || kind === 'fill').length
+    const troubles = this.#plan.steps.filter(({ kind }) => ['damage', 'fill', 'failSync'].includes(kind)).length
     const buffers = this.#directory.buffers().length
     if (buffers > 2 * peak + 2 * troubles) this.#run.alarm('work:buffers', `${buffers}`)
 

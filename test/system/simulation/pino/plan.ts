@@ -27,6 +27,8 @@ export type Step =
   | { kind: 'outage'; fault: SinkFault; ms: number }
   /** Ends all processes. */
   | { kind: 'crash' | 'kill' }
+  /** The next fsync of a buffer fails, and with it that log. */
+  | { kind: 'failSync' }
   | { kind: 'fill'; freeBytes: number; ms: number }
   | { kind: 'damage'; what: 'bit' | 'sector' | 'checkpoint' }
 
@@ -47,7 +49,7 @@ export function generatePlan(random: Random): Plan {
   )
 
   // Each run has only some kinds of trouble, because every loss that is allowed can hide one that is not.
-  const troubles = random.some(0.3, 'crash', 'kill', 'fill', 'damage')
+  const troubles = random.some(0.3, 'crash', 'kill', 'fill', 'damage', 'failSync')
   const processes = random.pick(1, 2, 3)
   const step = (): Step => {
     const process = random.below(processes)

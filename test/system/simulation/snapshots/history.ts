@@ -33,9 +33,11 @@ export const nextDigest = (digest: number, { n }: Event, version: number, salt: 
 export class Replay {
   readonly entries: readonly Entry<Event>[]
   readonly #byKey = new Map<string, Entry<Event>[]>()
+  readonly #deletions: readonly Entry<Event>[]
 
-  constructor(entries: readonly Entry<Event>[]) {
+  constructor(entries: readonly Entry<Event>[], deletions: readonly Entry<Event>[]) {
     this.entries = entries
+    this.#deletions = deletions
     for (const entry of entries) {
       if (!this.#byKey.get(entry.key!)?.push(entry)) this.#byKey.set(entry.key!, [entry])
     }
@@ -53,7 +55,10 @@ export class Replay {
 
   isCurrentAt(index: number, { key, salt, digest, version }: Read): boolean {
     const state = this.stateAt(index, key, salt)
-    return state?.digest === digest && state.version === (version ?? state.version)
+    if (state?.digest !== digest) return false
+    // A key can end with a deletion that was erased, if the later one that erased it was truncated.
+    const isDeleted = state.version === 0 && this.#deletions.some(one => one.key === key && one.version === version)
+    return isDeleted || state.version === (version ?? state.version)
   }
 
   /** `from`, and the ends of the later batches up to `to`. */
@@ -69,6 +74,8 @@ export class Replay {
 export class History {
   /** The operations that were refused, and must have appended nothing. */
   readonly refused = new Set<number>()
+  /** The entries that have deleted a key, even if they have left the log since. */
+  readonly deletions: Entry<Event>[] = []
   /** The last batch that was created. */
   lastId = 0
   readonly #run: Run
@@ -100,7 +107,7 @@ export class History {
 
   async audit(wal: Wal<Event>): Promise<void> {
     const checks = this.#checks.splice(0)
-    const replay = new Replay(await wal.replay().toArray())
+    const replay = new Replay(await wal.replay().toArray(), this.deletions)
     for (const check of checks) check(replay)
 
     const stored = new Set<number>()

@@ -36,6 +36,8 @@ const LOG = '/log'
 const STATES = `${LOG}/states`
 /** No operation takes longer without a full disk, although other commands hang. */
 const MAX_OPERATION_MS = 10 * SECOND
+/** A paused log tries to write again at least this often. */
+const SPACE_RETRY_MS = 5 * SECOND
 
 const ignore = () => {}
 /** Without a logger, the log of a crashed process would print warnings. */
@@ -102,10 +104,12 @@ export class Service {
   async #perform(step: Step): Promise<unknown> {
     switch (step.do) {
       case 'commands': {
-        const [commands, wal] = [this.#commands, this.#wal]
+        const [commands, wal, { fileSystem }] = [this.#commands, this.#wal, this.#disk]
         const start = (operation: Operation, events: number, delayMs?: number) =>
           this.#start(operation, async () => {
             if (delayMs !== undefined) await sleep(delayMs)
+            // A process that has crashed meanwhile would still answer from its cache.
+            if (fileSystem.crashed) return
             await commands.perform(operation, step.key, events)
             if (step.thenQuery && wal === this.#wal) await this.#readModels.query()
           })
@@ -131,7 +135,7 @@ export class Service {
         this.#cutUntil = clock.now
         return this.#checkpoints.checkLoad()
       case 'fillDisk':
-        this.#resumedAt = Math.max(this.#resumedAt, clock.now + 2 * step.forMs + SECOND)
+        this.#resumedAt = Math.max(this.#resumedAt, clock.now + step.forMs + SPACE_RETRY_MS + SECOND)
         return this.#disk.fill(step.freeBytes, clock.now + step.forMs)
       case 'flipBit':
         for (const path of this.#files(STATES))
@@ -264,6 +268,7 @@ export class Service {
     const wal = this.#wal
     const deletion = await wal.deleteKey(key, { id: ++this.#history.lastId, n: 0 })
     const entries = await wal.replay({ to: deletion }).toArray()
+    this.#history.deletions.push(entries.at(-1)!)
     this.#hasCompacted = true
     const { compactedIndex } = await wal.compact()
     if (compactedIndex < deletion) return this.#run.alarm('snapshots:erasure-unfinished')

@@ -61,6 +61,20 @@ export class Disk {
     }
   }
 
+  /** The next fsync of a file that matches fails with EIO, and loses some of what was written. */
+  failNextSync(matches: (path: string) => boolean, onFailure: () => void): void {
+    let hasFailed = false
+    const filter = ({ kind, path, dsync }: SimulatedOperation) => {
+      const isHit = !hasFailed && (kind === 'sync' || (kind === 'write' && dsync === true)) && matches(path)
+      if (isHit) {
+        hasFailed = true
+        onFailure()
+      }
+      return isHit
+    }
+    this.fileSystem.failNth(1, { filter })
+  }
+
   exists(path: string): boolean {
     return this.#contents(path) !== undefined
   }

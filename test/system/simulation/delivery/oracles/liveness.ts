@@ -1,7 +1,7 @@
 // Whatever can move does move: deliveries, appends, and every call of the API.
 import { allows, Excuses, tally } from '../../exceptions.js'
 import { after, clock, MINUTE, SECOND, since } from '../../time.js'
-import { type Consumer, FOLLOWER_POLL_MS, RERUN_DELAY_MS, type Work } from '../consumer.js'
+import { type Call, type Consumer, FOLLOWER_POLL_MS, RERUN_DELAY_MS, type Work } from '../consumer.js'
 import type { Lane, Message } from '../model.js'
 import { describe, SAMPLE_INTERVAL_MS } from '../sample.js'
 import type { Service } from '../service.js'
@@ -53,11 +53,15 @@ function pausesOnlyForAHolder(service: Service): void {
 
     // After a cut, a consumer can owe entries although it shows no lag.
     const hasHolder = service.wal.consumers().some(({ name, lagEntries }) => {
-      const { isHeld, ledger } = service.consumer(name)
-      return isHeld && (lagEntries > 0 || ledger.heads().length > 0)
+      const { isHeld, isBehindCut, ledger } = service.consumer(name)
+      return isHeld && (lagEntries > 0 || isBehindCut || ledger.heads().length > 0)
     })
+    const { compression, retention } = service.plan.wal
+    const mayPause = retention?.whenFull !== 'drop-oldest'
     excuses.note({
-      pausedLog: hasHolder && service.plan.wal.retention?.whenFull !== 'drop-oldest',
+      pausedLog: mayPause && hasHolder,
+      // Compression tries again at least once a minute.
+      failingCompression: mayPause && compression !== undefined && since(service.damagedUntil) < MINUTE,
       fullDisk: service.disk.fullUntil > clock.now,
       backupHoldsSpace: service.backups.size > 0,
     })
@@ -86,7 +90,10 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
   const retrying = new WeakSet<Work>()
   let retrySlotsFullAt = 0
   let calledAt = -Infinity
+  /** A run begins by looking for its unfinished keys, with one read for each. */
+  let resumeMs = readMs
 
+  consumer.on('run', () => (resumeMs = readMs + 1.5 * (service.plan.diskLatencyMs ?? 0) * ledger.heads().length))
   consumer.on('end', work => {
     const holdsAll = busy.size >= concurrency || allows('seekWaitsForCalls', consumer.isVoid(work))
     wait(holdsAll ? undefined : work.lane, 0)
@@ -112,8 +119,7 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
     const isRetry = failure !== undefined && policy.isIntact(failure.call.messages)
     const readyAt = Math.max(
       message.storedAt!,
-      // A run begins by looking for its unfinished keys.
-      consumer.resumedAt + readMs,
+      consumer.resumedAt + resumeMs,
       waits.get(lane) ?? 0,
       waits.get(undefined) ?? 0,
       failure ? policy.dueAfter(failure)[1] : 0,
@@ -138,9 +144,10 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
     calledAt = clock.now
   })
 
-  consumer.on('sample', ({ owed }) => {
+  consumer.on('sample', ({ info, owed }) => {
     excuses.note({ keyLimit: mayBeAtKeyLimit(consumer, owed) })
-    if (!consumer.isRunning || busy.size > 0) return
+    // health.ts checks that a run that says it has stopped does reject.
+    if (!consumer.isRunning || busy.size > 0 || info?.state === 'stopped') return
     for (const message of owed) check('call-is-missing', message, dueAt(message))
 
     // Entries also expire during a backoff.
@@ -162,20 +169,25 @@ function neverStalls(service: Service, consumer: Consumer): void {
   const progress = () => (progressAt = clock.now)
   consumer.on('giveUp', progress).on('lost', progress)
   consumer.on('reply', (_call, { status }) => status === 200 && progress())
+  /** A call takes as long as the sink was slow when it began. */
+  const latencies = new WeakMap<Call, number>()
+  consumer.on('call', call => latencies.set(call, sink.latencyOf(call.messages)))
   // A chunk can be halved only so often.
   consumer.on('call', ({ messages }, _entries, _context, previous) => {
     if (previous !== undefined && messages.length < previous.call.messages.length) progress()
   })
 
+  const timesOut = (messages: readonly Message[]) => sink.latencyOf(messages) >= timeoutMs
+
   /** Whether the lane is kept at a chunk that cannot succeed, although its first entry could. */
   function isDoomed(message: Message): boolean {
     const lane = ledger.laneOf(message)
     const call = consumer.calls.find(one => one.lane === lane) ?? policy.failures.get(lane)?.call
-    return call !== undefined && (!sink.accepts(call.messages) || sink.latencyOf(call.messages) >= timeoutMs)
+    return call !== undefined && (!sink.accepts(call.messages) || timesOut(call.messages))
   }
 
   consumer.on('sample', sample => {
-    const deliverable = sample.owed.filter(message => !sink.blocks(message))
+    const deliverable = sample.owed.filter(message => !sink.blocks(message) && !timesOut([message]))
     if (deliverable.length === 0) return void progress()
     if (consumer.handle === undefined) {
       progress()
@@ -189,7 +201,6 @@ function neverStalls(service: Service, consumer: Consumer): void {
       stoppedRun: since(consumer.runFailedAt) <= RERUN_DELAY_MS,
       wholeCall: deliverable.every(isDoomed),
       retrySlots: hanging > 0 && hanging >= (plan.options.concurrency ?? Infinity) >> 1,
-      noTimeout: hanging > 0 && timeoutMs === Infinity,
       keyLimit: mayBeAtKeyLimit(consumer, sample.owed),
       failedReport: consumer.reports.faults.length > 0 && consumer.calls.length === 0,
       fullDisk: service.waitsForSpace(consumer, clock.now),
@@ -198,7 +209,7 @@ function neverStalls(service: Service, consumer: Consumer): void {
     tally(exception === undefined ? 'judged' : `excused by ${exception}`)
 
     const permitMs = Math.max(0, ...sink.faults.map(fault => (fault.kind === 'rate' ? fault.intervalMs : 0)))
-    const callMs = Math.max(0, ...calls.map(({ messages }) => sink.latencyOf(messages)))
+    const callMs = Math.max(0, ...calls.map(call => latencies.get(call)!))
     const attemptMs = policy.maxDelayMs + (plan.options.lingerMs ?? 0) + permitMs + callMs
     const limitMs = MINUTE + (sink.has('flaky', 'store-then-fail', 'rate') ? 12 : 2) * attemptMs
     if (since(progressAt, service.openedAt) > limitMs && !excuses.cover(limitMs))

@@ -33,9 +33,10 @@ function segmentsOf(service: Service): { name: string; firstIndex: number; lastI
   return names.map((name, at) => ({ name, firstIndex: starts[at]!, lastIndex: (starts[at + 1] ?? Infinity) - 1 }))
 }
 
+const sizeOf = ({ disk, directory }: Service, name: string) => disk.fileSystem.contents(`${directory}/${name}`).length
+
 function bytesOnDisk(service: Service): number {
-  const sizeOf = (name: string) => service.disk.fileSystem.contents(`${service.directory}/${name}`).length
-  return filesOf(service).reduce((sum, name) => sum + Math.ceil(sizeOf(name) / BLOCK_BYTES) * BLOCK_BYTES, 0)
+  return filesOf(service).reduce((sum, name) => sum + Math.ceil(sizeOf(service, name) / BLOCK_BYTES) * BLOCK_BYTES, 0)
 }
 
 const bytesOf = (messages: readonly Message[]) =>
@@ -51,8 +52,8 @@ function deletesOnlyForAReason(service: Service): void {
     if (maxBytes === Infinity) return false
     const from = Math.min(clock.now - SECOND, ...[...service.pending].map(({ startedAt }) => startedAt))
     const arriving = model.messages.filter(({ storedAt, createdAt }) => (storedAt ?? createdAt) >= from)
-    // An index file counts before it exists, and a backup has none.
-    const files = filesOf(service)
+    // An index file counts before it exists. A backup has none, and power loss can empty them.
+    const files = filesOf(service).filter(name => sizeOf(service, name) > 0)
     const unindexed = files.filter(name => name.endsWith('.wal') && !files.includes(name.replace(/wal$/, 'idx')))
     return bytesOnDisk(service) + bytesOf(arriving) + unindexed.length * BLOCK_BYTES > LEAST_USED_SHARE * maxBytes
   }
@@ -121,21 +122,28 @@ function deletesWhatIsDue(service: Service): void {
   let due = { name: '', since: 0 }
   /** A log without space cannot seal its active segment. */
   let pausedAt = 0
+  /** When a restored log was first written to. */
+  let revivedAt = 0
 
+  service.on('open', () => {
+    if (service.directory.startsWith('/backup')) service.wal.once('commit', () => (revivedAt = clock.now))
+  })
   service.on('sample', () => {
     if (service.wal.status !== 'open' || service.wasDiskFull()) pausedAt = clock.now
     const segments = segmentsOf(service)
     const { name, firstIndex, lastIndex } = segments[0]!
     const oldest = model.byIndex.get(firstIndex)
     const isOld =
-      oldest !== undefined && since(oldest.storedAt!, service.openedAt, service.cutAt, pausedAt) > maxAgeMs + rotationMs
+      oldest !== undefined &&
+      since(oldest.storedAt!, service.openedAt, pausedAt) > maxAgeMs + rotationMs &&
+      !allows('sealedAgain', since(service.cutAt, revivedAt) <= maxAgeMs + rotationMs)
     const isDue = isOld || segments.length > (deleteConsumed ? 1 : (maxSegments ?? Infinity) + splits.length)
 
     const last = Math.min(lastIndex, service.wal.lastIndex)
-    // After a cut, a checkpoint can be beyond entries that its consumer still owes.
     const isHeld = consumers.some(
-      ({ isHeld, handle, ledger }) =>
-        isHeld && ((handle?.checkpointIndex ?? 0) < last || (ledger.heads()[0]?.index ?? Infinity) <= last),
+      ({ isHeld, isBehindCut, handle, ledger }) =>
+        isHeld &&
+        (isBehindCut || (handle?.checkpointIndex ?? 0) < last || (ledger.heads()[0]?.index ?? Infinity) <= last),
     )
     const canDelete = !isHeld && service.backups.size === 0 && pausedAt < clock.now
     if (!isDue || !canDelete || due.name !== name) due = { name, since: clock.now }

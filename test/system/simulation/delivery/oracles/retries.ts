@@ -72,7 +72,9 @@ function obeysDecisions(consumer: Consumer): void {
 function obeysBackoff(consumer: Consumer): void {
   const { policy } = consumer
   let fullDelaysInRow = 0
+  let endedAt = -Infinity
 
+  consumer.on('end', () => (endedAt = clock.now))
   consumer.on('call', ({ messages }, _entries, _context, previous) => {
     if (previous === undefined || messages.length === 0 || !policy.keepsBackoff(previous, messages)) return
     const [earliest, latest] = policy.dueAfter(previous)
@@ -81,7 +83,8 @@ function obeysBackoff(consumer: Consumer): void {
     // Keys that retry in lockstep reach a rate limiter in the same order every time, and it admits only the first.
     const isOneOfMany = [...policy.failures.values()].filter(({ at }) => at > previous.at - 10).length > 2
     const needsJitter = earliest < latest - SECOND && (consumer.plan.retry?.jitter || isOneOfMany)
-    const isExact = previous.doublings[0] === previous.doublings[1] && policy.isIntact(messages)
+    // A call that has waited for a slot does not show its delay.
+    const isExact = previous.doublings[0] === previous.doublings[1] && policy.isIntact(messages) && since(endedAt) > 0
     if (needsJitter && isExact) fullDelaysInRow = Math.abs(clock.now - latest) < 0.01 ? fullDelaysInRow + 1 : 0
     if (fullDelaysInRow > 20) consumer.alarm('retries:no-jitter')
   })

@@ -21,7 +21,7 @@ export function watchSafety(service: Service): void {
     storesCompleteDeadLetters(service, consumer)
     reportsOnlyRealLosses(service, consumer)
     skipsNothing(service, consumer)
-    if (consumer.plan.options.wholeBatches) deliversWholeBatches(consumer)
+    if (consumer.plan.options.wholeBatches) deliversWholeBatches(service, consumer)
   }
 }
 
@@ -74,9 +74,11 @@ function deliversInOrder(service: Service, consumer: Consumer): void {
   })
 }
 
-function deliversWholeBatches(consumer: Consumer): void {
+function deliversWholeBatches(service: Service, consumer: Consumer): void {
   const { ledger } = consumer
   consumer.on('call', ({ messages }) => {
+    // A truncation takes effect before the model learns of it.
+    if (service.cutAt > clock.now) return
     const last = messages.at(-1)
     const rest = last?.batch.slice(last.batch.indexOf(last) + 1) ?? []
     if (rest.some(message => ledger.owes(message))) consumer.alarm('safety:batch-split', `after entry ${last!.index}`)
