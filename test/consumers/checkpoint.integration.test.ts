@@ -176,6 +176,27 @@ describe('a checkpoint', () => {
     await reopened.close()
   })
 
+  it('waits for an uncommitted entry that seek() has passed, although its epoch was not known then', async () => {
+    const { wal: first, fs } = await open({ reserveBytes: 0 })
+    await fill(first, 2)
+    await first.consumer('view').checkpoint(1)
+    await first.close()
+
+    const { wal } = await open({ reserveBytes: 0 }, { fs, clock: new ManualClock() })
+    const consumer = wal.consumer('view')
+    fs.capacityBytes = fs.usedBytes + 16_384
+    const appended = wal.append('x'.repeat(2_000_000))
+    consumer.seek(4)
+    await until(() => wal.status === 'paused')
+    const stored = consumer.checkpoint().then(() => wal.durableIndex)
+    await turns(50)
+
+    fs.capacityBytes = Number.POSITIVE_INFINITY
+    await Promise.all([wal.resume(), appended])
+    expect(await stored).toBe(3)
+    await wal.close()
+  })
+
   it('is stored in the directory option, which is created if missing', async () => {
     const { wal, fs } = await open()
     await fill(wal, 5)

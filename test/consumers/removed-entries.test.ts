@@ -50,20 +50,6 @@ describe('onLost', () => {
     expect({ lost, calls }).toEqual({ lost: [{ firstIndex: 2, lastIndex: 4 }], calls: [[5]] })
   })
 
-  it.each(MODES)('skips none of the entries that follow a reset() during the report, with %j', async mode => {
-    const wal = await filled(5)
-    wal.consumer('view').seek(1)
-    await wal.truncateBefore(4)
-    const onLost = async () => {
-      await wal.reset(1)
-      await wal.appendBatch(Array(6).fill('new'))
-    }
-
-    const { calls, consumer, running } = start(wal, { ...mode, onLost })
-    await Promise.race([consumer.waitForProcessed(6), running])
-    expect(calls.flat()).toEqual(range(1, 6))
-  })
-
   it("does not cover a diverged history or a handler's own error", async () => {
     const wal = await filled(3)
     const onLost = () => expect.unreachable()

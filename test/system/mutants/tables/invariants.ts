@@ -42,7 +42,7 @@ export const INVARIANTS: readonly Mutant[] = [
   {
     name: 'a checkpoint may exceed the durable index',
     file: 'src/consumers/checkpoint.ts',
-    from: 'if (!this.#isAhead(index)) return',
+    from: 'if (!this.#isAhead(position)) return',
     to: 'return',
     suites,
   },

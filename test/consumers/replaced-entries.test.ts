@@ -1,0 +1,93 @@
+// A truncation or a reset() gives old indexes to new entries. No index from before it may make a consumer skip those.
+
+import { describe, expect, it, vi } from 'vitest'
+import { internalsOf } from '../../src/core/internals.js'
+import type { Wal } from '../../src/core/types.js'
+import { deferred } from '../../src/util/waiters.js'
+import { turns, walError } from '../helpers/waiting.js'
+import { filled, fillKeys, keysDown, MODES, start } from './fixtures.js'
+import { range, runUntil } from './helpers.js'
+
+async function replaceAll(wal: Wal<string>): Promise<void> {
+  await wal.reset(1)
+  await wal.appendBatch(Array(8).fill('new'))
+}
+
+describe.each(MODES)('a reset() during onLost, with %j', mode => {
+  async function rejectedRun(onLost: (wal: Wal<string>) => Promise<void>) {
+    const wal = await filled(9)
+    wal.consumer('view').seek(1)
+    await wal.truncateBefore(4)
+
+    const { calls, consumer, running } = start(wal, { ...mode, onLost: () => onLost(wal) })
+    const error = await walError(Promise.race([running, consumer.waitForProcessed(8)]), 'WAL_TRUNCATED')
+    await running.catch(() => undefined)
+    expect([error, calls]).toMatchObject([{ lost: 'after', firstIndex: 1 }, []])
+    return consumer
+  }
+
+  it('stops the run, and the next run gets every new entry', async () => {
+    const consumer = await rejectedRun(replaceAll)
+    expect(await runUntil(consumer, 8)).toEqual(range(1, 8))
+  })
+
+  it('stops the run if more entries were deleted during the report before it', async () => {
+    let reports = 0
+    const consumer = await rejectedRun(wal => (++reports === 1 ? wal.truncateBefore(7) : replaceAll(wal)))
+    expect(consumer.checkpointIndex).toBe(3)
+  })
+})
+
+describe('a concurrent run that finds entries deleted, and is still searching for its unfinished keys', () => {
+  async function searching() {
+    const { wal, run, sink, sentAll } = await keysDown(['a'])
+    await fillKeys(wal, 8, ['a', 'b'])
+    const first = run(wal)
+    await sentAll(4)
+    await first.consumer.drain()
+    await wal.truncateBefore(4)
+    sink.down.clear()
+    sink.sent = []
+
+    const { log } = internalsOf(wal)!
+    const [reached, gate] = [deferred<void>(), deferred<void>()]
+    const getStored = log.getStored.bind(log)
+    vi.spyOn(log, 'getStored').mockImplementationOnce(async (...args) => {
+      const entries = await getStored(...args)
+      reached.resolve()
+      return gate.promise.then(() => entries)
+    })
+    const second = run(wal, { onLost() {} })
+    await reached.promise
+    return { wal, sink, finishSearch: () => gate.resolve(), ...second }
+  }
+
+  it('stops at a reset()', async () => {
+    const { wal, sink, finishSearch, consumer, running } = await searching()
+    await replaceAll(wal)
+    finishSearch()
+    await walError(Promise.race([running, consumer.waitForProcessed(8)]), 'WAL_TRUNCATED')
+    expect(sink.sent).toEqual([])
+  })
+
+  it('obeys a seek()', async () => {
+    const { sink, finishSearch, consumer } = await searching()
+    consumer.seek(8)
+    finishSearch()
+    await consumer.waitForCaughtUp()
+    await turns(10)
+    expect(sink.sent).toEqual([8])
+  })
+})
+
+describe('a truncation before the first read', () => {
+  it.each(['end', { timestamp: 4 }] as const)('hides no new entry from a consumer that starts at %j', async from => {
+    const wal = await filled(0)
+    await wal.appendEntries(range(1, 5).map(timestamp => ({ data: 'old', timestamp })))
+    const consumer = wal.consumer('view', { from })
+
+    await wal.truncateAfter(2)
+    await wal.appendEntries(range(3, 7).map(() => ({ data: 'new', timestamp: 3 })))
+    expect(await runUntil(consumer, 7)).toEqual(range(3, 7))
+  })
+})
