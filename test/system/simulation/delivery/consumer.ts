@@ -360,7 +360,8 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
       return id
     }
     const agent = plan.agent && { fixed: AGENT, function: () => AGENT }[plan.agent]
-    return forwardToHttp(handle, { ...options, body, agent, url: plan.policy === 'http' ? url : () => url })
+    const perKey = plan.variesHeaders ? { headers: () => ({}) } : { url: () => url }
+    return forwardToHttp(handle, { ...options, body, agent, url, ...(plan.policy === 'webhooks' && perKey) })
   }
 
   /** Answers a request of `forwardToHttp()`. */

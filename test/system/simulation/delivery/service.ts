@@ -269,7 +269,7 @@ export class Service extends EventEmitter<ServiceEvents> {
     const kinds = this.plan.consumers.map(({ deadLetter }) => deadLetter)
     if (!kinds.some(kind => kind?.endsWith('log'))) return
     const options = {
-      encoding: json<Payload>(),
+      encoding: { ...json<Payload>(), ...(kinds.includes('foreign-log') && { name: 'foreign' }) },
       fileSystem: this.disk.fileSystem,
       logger: this.#logger(),
       reserveBytes: 16_384,
