@@ -346,6 +346,31 @@ describe('the operator of a run with independent keys', () => {
     expect(wal.consumers()[0]!.stalledMs).toBe(90_000)
   })
 
+  it('still sees a stall when new keys fail, which have waited for the slot of a key that fails alone', async () => {
+    const { wal, clock } = await keysDown([])
+    await fillKeys(wal, 2, ['down', 'up'])
+    const hung = deferred<void>()
+    let calls = 0
+    const send = async () => {
+      calls++
+      await (calls === 3 ? hung.promise : turns(10))
+      if (calls !== 2) throw new Error('HTTP 503')
+    }
+    void wal.consumer('hooks').run(send, { concurrency: 1, retry: { minDelayMs: 1000 } })
+    await turns(100)
+    clock.advance(1000)
+    await until(() => calls === 3)
+    for (const key of ['a', 'b', 'c']) {
+      await wal.append('hook', { key })
+      await turns(50)
+    }
+
+    clock.advance(90_000)
+    hung.resolve()
+    await until(() => wal.consumers()[0]!.retryingKeys === 4)
+    expect(wal.consumers()[0]!.stalledMs).toBe(90_000)
+  })
+
   it('sees a stall if a call hangs while other keys succeed', async () => {
     const { wal, clock } = await keysDown([])
     await fillKeys(wal, 2, ['hangs', 'up'])
