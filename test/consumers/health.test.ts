@@ -387,6 +387,25 @@ describe('the operator of a run with independent keys', () => {
     stop.abort()
   })
 
+  it('still sees the stall of a call that hangs when another key gives up an entry', async () => {
+    const { wal, clock } = await keysDown([])
+    await fillKeys(wal, 1, ['hangs'])
+    const hung = deferred<void>()
+    const send = ([entry]: readonly Entry<string>[]) =>
+      entry!.key === 'hangs' ? hung.promise : entry!.key === 'bad' && Promise.reject(new Error('HTTP 400'))
+    void wal.consumer('hooks').run(send, { concurrency: 2, onError: 'skip' })
+    await turns(50)
+
+    clock.advance(90_000)
+    for (const key of ['up', 'bad']) {
+      await wal.append('hook', { key })
+      await turns(50)
+    }
+    const { stalledMs } = wal.consumers()[0]!
+    hung.resolve()
+    expect(stalledMs).toBe(90_000)
+  })
+
   it('learns that delivery has paused at the limit of keys', async () => {
     const keys = range(1, 1030).map(String)
     const { wal, clock, run } = await keysDown(keys)
