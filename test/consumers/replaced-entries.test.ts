@@ -19,7 +19,7 @@ describe.each(MODES)('a reset() during onLost, with %j', mode => {
     wal.consumer('view').seek(1)
     await wal.truncateBefore(4)
 
-    const { calls, consumer, running } = start(wal, { ...mode, onLost: () => onLost(wal) })
+    const { calls, consumer, running } = start(wal, { ...mode, onError: 'retry', onLost: () => onLost(wal) })
     const error = await walError(Promise.race([running, consumer.waitForProcessed(8)]), 'WAL_TRUNCATED')
     await running.catch(() => undefined)
     expect([error, calls]).toMatchObject([{ lost: 'after', firstIndex: 1 }, []])
@@ -29,6 +29,16 @@ describe.each(MODES)('a reset() during onLost, with %j', mode => {
   it('stops the run, and the next run gets every new entry', async () => {
     const consumer = await rejectedRun(replaceAll)
     expect(await runUntil(consumer, 8)).toEqual(range(1, 8))
+  })
+
+  it('does not repeat a report that has failed, whose indexes now belong to other entries', async () => {
+    let reports = 0
+    await rejectedRun(async wal => {
+      if (++reports > 1) return
+      await replaceAll(wal)
+      throw new Error('HTTP 503')
+    })
+    expect(reports).toBe(1)
   })
 
   it('stops the run if more entries were deleted during the report before it', async () => {
