@@ -25,6 +25,8 @@ export class Member {
   readonly running = new Map<number, number>()
   readonly #history: History
   readonly #run: Run
+  /** When the owned log was paused. */
+  readonly #pauses: { from: number; to: number }[] = []
   #warnedAt = -Infinity
   /** When the first function of this turn of the event loop started. */
   #turnStartedAt: number | undefined
@@ -113,9 +115,9 @@ export class Member {
 
   /** A command is refused only after a third of the timeout, not counting the time for which the disk was full. */
   #checkingRefusals(owned: Wal<Event>, work: (id: number) => Promise<unknown>): (id: number) => Promise<unknown> {
-    const pauses: { from: number; to: number }[] = []
+    const pauses = this.#pauses
     owned.on('pause', () => pauses.at(-1)?.to !== Infinity && pauses.push({ from: clock.now, to: Infinity }))
-    owned.on('resume', () => pauses.length > 0 && (pauses.at(-1)!.to = clock.now))
+    owned.on('resume', () => this.#endPause())
 
     return id => {
       const startedAt = clock.now
@@ -131,10 +133,17 @@ export class Member {
     }
   }
 
+  #endPause(): void {
+    const pause = this.#pauses.at(-1)
+    if (pause?.to === Infinity) pause.to = clock.now
+  }
+
   #workOn(owned: Wal<Event>): (id: number) => Promise<unknown> {
     const { work, workMs } = this.#history.plan
     const counts = countsOf(owned)
     const compute = () => {
+      // The event 'resume' comes only after the functions that had waited have computed.
+      if (owned.status !== 'paused') this.#endPause()
       if (!this.process.isDead) clock.now += workMs
     }
     const add = (id: number, key: string, think?: () => unknown) =>

@@ -18,7 +18,7 @@ type Theme = 'none' | 'overflow' | 'traits' | 'failures' | 'erasure' | 'disk' | 
 type Operation = Exclude<keyof Actions, 'write' | 'sinkFault'>
 
 const POLICIES = ['default', 'default', 'dead-letter', 'skip', 'stop'] as const
-const DEAD_LETTERS = ['function', 'function', 'log', 'small-log', 'lazy-log'] as const
+const DEAD_LETTERS = ['function', 'function', 'log', 'small-log', 'lazy-log', 'foreign-log'] as const
 const REPORT_FAULTS: SinkFault[] = [
   { kind: 'down' },
   { kind: 'down', status: NO_SPACE },
@@ -103,6 +103,7 @@ class Generator {
       },
       retry: isCrowd ? { minDelayMs: MINUTE, maxDelayMs: 2 * MINUTE } : random.maybe(0.75, retry),
       agent: random.maybe(0.3, 'fixed', 'function'),
+      variesHeaders: random.maybe(policy === 'webhooks' ? 0.3 : 0, true),
       checkpointIntervalMs: random.maybe(0.2, 1, 5 * SECOND, 2 * MINUTE),
       stallTimeoutMs: random.maybe(0.4, 20 * SECOND, 2 * MINUTE),
       filter: random.maybe(isCrowd ? 0 : 0.35, 'prefix', 'data', 'metadata'),

@@ -166,8 +166,10 @@ export class Policy {
       return { attempt: [1, Infinity], doublings: [0, Infinity] }
     // A backoff that began without a call passes to the next entry, if the undecodable one is removed.
     const { runStartedAt, log } = this.#consumer
-    const mayInherit = this.#service.badDecoder.until > runStartedAt && log.firstIndex > 1
-    if (previous === undefined) return { attempt: [1, 1], doublings: [0, mayInherit ? Infinity : 0] }
+    const wasRemoved = (message: Message) =>
+      this.#service.isUndecodable(message, runStartedAt) && (message.index! < log.firstIndex || message.mayBeErased)
+    if (previous === undefined)
+      return { attempt: [1, 1], doublings: [0, this.#service.model.messages.some(wasRemoved) ? Infinity : 0] }
 
     const next = ([least, most]: Range): Range => [least + 1, most + 1]
     const [attempt, doublings] = [next(previous.attempt), next(previous.doublings)]

@@ -34,7 +34,7 @@ export interface ConsumerPlan {
   retry?: RunOptions<unknown>['retry']
   /** For `forwardToHttp()`. */
   agent?: 'fixed' | 'function' | undefined
-  /** With `'webhooks'`, the `headers` are a function instead of the `url`. Only in stored scenarios. */
+  /** With `'webhooks'`, the `headers` are a function instead of the `url`. */
   variesHeaders?: boolean | undefined
   checkpointIntervalMs?: number | undefined
   filter?: 'prefix' | 'data' | 'metadata' | undefined
@@ -42,7 +42,7 @@ export interface ConsumerPlan {
   hasOnLost?: boolean | undefined
   /**
    * `'small-log'` takes smaller batches than a chunk, and `'lazy-log'` syncs only on demand. `'foreign-log'` has another
-   * encoding, and is only in stored scenarios.
+   * encoding.
    */
   deadLetter?: 'function' | 'log' | 'small-log' | 'lazy-log' | 'foreign-log' | undefined
   /** The handler appends a follow-up for some of its entries to the same log. */

@@ -153,6 +153,8 @@ class World {
       case 'fill':
         this.#oracles.onFill()
         return this.#disk.fill(step.freeBytes, clock.now + step.ms)
+      case 'stallRefused':
+        return this.#disk.stall(`${DIRECTORY}/refused/`, clock.now + step.ms, 'sync')
       case 'damage':
         return this.#directory.damage(step.what, this.#random)
       case 'failSync':
@@ -180,7 +182,7 @@ class World {
     return process
   }
 
-  /** The first write ends inside the first line, or inside one of its characters. */
+  /** The first two writes end inside the first line, the second perhaps inside one of its characters. */
   async #log(number: number, count: number, padding = 0): Promise<void> {
     const writer = this.#running.get(number) ?? this.#start(number)
     const lines = Array.from({ length: count }, (_, i) => new Line(this.#lines.length + i, writer, padding))
@@ -188,7 +190,8 @@ class World {
     const bytes = Buffer.from(lines.map(({ text }) => `${text}\n`).join(''))
     const cut = bytes.indexOf('é') + this.#random.below(3)
 
-    await writer.write(bytes.subarray(0, cut))
+    await writer.write(bytes.subarray(0, 2))
+    await writer.write(bytes.subarray(2, cut))
     const startedAt = clock.now
     await writer.write(bytes.subarray(cut))
     this.#oracles.afterWrite(lines, since(startedAt))

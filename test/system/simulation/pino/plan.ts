@@ -29,6 +29,8 @@ export type Step =
   | { kind: 'crash' | 'kill' }
   /** The next fsync of a buffer fails, and with it that log. */
   | { kind: 'failSync' }
+  /** The fsyncs of the first buffer's refused lines take this long. Only for stored scenarios, just before a crash. */
+  | { kind: 'stallRefused'; ms: number }
   | { kind: 'fill'; freeBytes: number; ms: number }
   | { kind: 'damage'; what: 'bit' | 'sector' | 'checkpoint' }
 

@@ -87,6 +87,7 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
     waits.set(lane, Math.max(waits.get(lane) ?? 0, clock.now + forMs))
   /** The lanes whose calls may count as retries, which they still do after a restart. */
   const failing = new Set<Lane | undefined>()
+  const mayBeRetry = (message: Message) => failing.has(ledger.laneOf(message)) || service.isUndecodable(message, 0)
   const retrying = new WeakSet<Work>()
   let retrySlotsFullAt = 0
   let calledAt = -Infinity
@@ -123,7 +124,7 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
       waits.get(lane) ?? 0,
       waits.get(undefined) ?? 0,
       failure ? policy.dueAfter(failure)[1] : 0,
-      failing.has(lane) ? retrySlotsFullAt : 0,
+      mayBeRetry(message) ? retrySlotsFullAt : 0,
     )
     // A filter can cause an empty call at any time, which forwardToHttp() does not show.
     return isRetry || isFull ? readyAt : Math.max(readyAt, (plan.filter ? readyAt : calledAt) + lingerMs)
@@ -138,7 +139,7 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
   }
 
   consumer.on('call', call => {
-    if (failing.has(call.lane)) retrying.add(call)
+    if (call.messages.some(mayBeRetry)) retrying.add(call)
     const [first] = call.messages
     if (first !== undefined) check('call-is-late', first, dueAt(first))
     calledAt = clock.now
@@ -197,8 +198,12 @@ function neverStalls(service: Service, consumer: Consumer): void {
 
     const { calls } = consumer
     const hanging = calls.filter(({ messages }) => sink.hangs(messages)).length
+    const mayBeStopping = policy.mayStop || service.damagedUntil > consumer.runStartedAt
+    const hasDeadKey = sample.owed.some(message => sink.blocks(message))
     const exception = excuses.note({
       stoppedRun: since(consumer.runFailedAt) <= RERUN_DELAY_MS,
+      unsettledRun: hanging > 0 && mayBeStopping,
+      lockstep: consumer.isConcurrent && plan.retry?.jitter === false && hasDeadKey && sink.has('rate'),
       wholeCall: deliverable.every(isDoomed),
       retrySlots: hanging > 0 && hanging >= (plan.options.concurrency ?? Infinity) >> 1,
       keyLimit: mayBeAtKeyLimit(consumer, sample.owed),

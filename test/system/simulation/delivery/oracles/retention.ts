@@ -17,6 +17,7 @@ export function watchRetention(service: Service): void {
   if (service.plan.wal.retention === undefined) return
   staysWithinMaxBytes(service)
   deletesWhatIsDue(service)
+  namesItsHolders(service)
 }
 
 function filesOf({ disk, directory, wal }: Service): string[] {
@@ -104,10 +105,28 @@ function staysWithinMaxBytes(service: Service): void {
   }
 
   service.on('open', () => {
-    bytesAtOpen = bytesOnDisk(service)
+    // Power loss can empty the index files, which the log then writes again.
+    const emptyFiles = filesOf(service).filter(name => sizeOf(service, name) === 0)
+    bytesAtOpen = bytesOnDisk(service) + emptyFiles.length * BLOCK_BYTES
     service.wal.on('rotate', check).on('pause', check)
   })
   service.on('rest', check)
+}
+
+/** The error of a paused log tells the operator which consumers to look at. */
+function namesItsHolders(service: Service): void {
+  service.on('rejection', ({ name }, { code, heldBy = [], message }) => {
+    const isHeldUp = name === 'append' && code === 'WAL_NO_SPACE' && service.wal.status === 'paused'
+    if (!isHeldUp || service.plan.wal.retention!.whenFull === 'drop-oldest' || service.cutAt > clock.now) return
+    const [oldest] = service.wal.segments()
+
+    for (const consumer of service.consumers) {
+      const [next] = consumer.ledger.heads()
+      const isNamed = heldBy.includes(`consumer '${consumer.name}'`)
+      const needsOldest = next !== undefined && oldest!.firstIndex <= next.index! && next.index! <= oldest!.lastIndex
+      if (consumer.isHeld ? needsOldest && !isNamed : isNamed) consumer.alarm('retention:wrong-holder', message)
+    }
+  })
 }
 
 /** Once nothing holds it, the oldest segment goes if it is consumed, too old, or one too many. */
@@ -124,9 +143,15 @@ function deletesWhatIsDue(service: Service): void {
   let pausedAt = 0
   /** When a restored log was first written to. */
   let revivedAt = 0
+  let revivedDirectory = ''
 
   service.on('open', () => {
-    if (service.directory.startsWith('/backup')) service.wal.once('commit', () => (revivedAt = clock.now))
+    const { directory, wal } = service
+    if (!directory.startsWith('/backup') || directory === revivedDirectory) return
+    wal.once('commit', () => {
+      revivedAt = clock.now
+      revivedDirectory = directory
+    })
   })
   service.on('sample', () => {
     if (service.wal.status !== 'open' || service.wasDiskFull()) pausedAt = clock.now

@@ -87,13 +87,17 @@ function deliversWholeBatches(service: Service, consumer: Consumer): void {
 
 function repeatsNothing(service: Service, consumer: Consumer): void {
   const { ledger, policy } = consumer
+  let lostAt = -Infinity
+  consumer.on('lost', () => (lostAt = clock.now))
+
   function check(message: Message): void {
     const outcome = ledger.finalOutcomeOf(message)
     // A range that is reported as lost can include an entry that is in a call.
     if (outcome === undefined || outcome === 'lost') return
 
     // The checkpoint cannot pass an entry that was given up before an earlier one, or before the rest of its batch.
-    const wasGivenUpEarlier = outcome !== 'delivered' && ledger.settledAt(message) <= consumer.resumedAt
+    const readAgainAt = Math.max(consumer.resumedAt, lostAt, service.compactedAt)
+    const wasGivenUpEarlier = outcome !== 'delivered' && ledger.settledAt(message) <= readAgainAt
     const isYoungerPredecessor = ({ index = Infinity, options }: Message) =>
       index < message.index! && options.timestamp > message.options.timestamp
     const mayBeOvertaking = policy.mayHaveExpired(message) && service.model.messages.some(isYoungerPredecessor)
