@@ -3,6 +3,7 @@ import { join } from 'node:path'
 import { afterEach, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { repairWal } from '../../src/admin/index.js'
 import { internalsOf } from '../../src/core/internals.js'
+import type { FollowLog } from '../../src/file-log/follower.js'
 import { followWal, json, type ReadableWal, type ReadModelOptions, readModel, type Wal } from '../../src/index.js'
 import { shareWal } from '../../src/shared/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
@@ -214,6 +215,25 @@ export function readModelSuite(connect: (path: string) => Database): void {
       return wal.catchUp()
     })
     expect(await slow.current()).toBe(10)
+  })
+
+  it('continues on a follower if another connection has applied the entries that are deleted during the read', async () => {
+    const fs = new SimulatedFileSystem()
+    const wal = await open({}, fs)
+    await fill(wal, 10)
+    await wal.rotate()
+    const follower = track(await followWal(directory, { encoding, fileSystem: fs, pollIntervalMs: 1e6 }))
+    const [slow, fast] = [sums(follower), sums(wal)]
+    vi.spyOn(follower, 'catchUp').mockImplementationOnce(async () => {
+      await fast.catchUp()
+      await wal.truncateBefore(11)
+    })
+    // The read finds its segment missing, and gives up before the follower has seen the new firstIndex.
+    const log = internalsOf(follower)!.log as FollowLog<number>
+    const retry = vi.spyOn(log, 'shouldRetryRead').mockResolvedValue(false)
+
+    expect(await slow.current()).toBe(10)
+    expect(retry).toHaveBeenCalled()
   })
 
   it('refuses a truncated or foreign history, and builds a new file', async () => {
