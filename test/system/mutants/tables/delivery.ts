@@ -46,7 +46,7 @@ export const DELIVERY: readonly Mutant[] = [
   {
     name: 'a loss gives up the retrying keys',
     file: 'src/consumers/run.ts',
-    from: 'if (concurrent?.hasUnfinished)',
+    from: 'if (concurrent?.executor.hasUnfinished)',
     to: 'if (false)',
     suites: ['test/consumers/independent-keys.test.ts'],
   },
