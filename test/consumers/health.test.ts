@@ -346,7 +346,11 @@ describe('the operator of a run with independent keys', () => {
     expect(wal.consumers()[0]!.stalledMs).toBe(90_000)
   })
 
-  it('still sees a stall when new keys fail, which have waited for the slot of a key that fails alone', async () => {
+  it.each([
+    { what: 'they came one by one', commits: [['a'], ['b'], ['c']], attempts: Infinity },
+    { what: 'they are in one chunk', commits: [['a', 'b']], attempts: Infinity },
+    { what: 'its entry is given up', commits: [['a']], attempts: 2 },
+  ])('still sees a stall once keys get the slot of one that fails alone, if $what', async ({ commits, attempts }) => {
     const { wal, clock } = await keysDown([])
     await fillKeys(wal, 2, ['down', 'up'])
     const hung = deferred<void>()
@@ -356,19 +360,19 @@ describe('the operator of a run with independent keys', () => {
       await (calls === 3 ? hung.promise : turns(10))
       if (calls !== 2) throw new Error('HTTP 503')
     }
-    void wal.consumer('hooks').run(send, { concurrency: 1, retry: { minDelayMs: 1000 } })
+    void wal.consumer('hooks').run(send, { concurrency: 1, retry: { minDelayMs: 1000, attempts, then: 'skip' } })
     await turns(100)
     clock.advance(1000)
     await until(() => calls === 3)
-    for (const key of ['a', 'b', 'c']) {
-      await wal.append('hook', { key })
+    for (const keys of commits) {
+      await fillKeys(wal, keys.length, keys)
       await turns(50)
     }
 
     clock.advance(90_000)
     hung.resolve()
-    await until(() => wal.consumers()[0]!.retryingKeys === 4)
-    expect(wal.consumers()[0]!.stalledMs).toBe(90_000)
+    await turns(200)
+    expect([calls, wal.consumers()[0]!.stalledMs]).toEqual([3 + commits.flat().length, 90_000])
   })
 
   it('sees a stall if a call hangs while other keys succeed', async () => {
