@@ -209,6 +209,7 @@ function neverStalls(service: Service, consumer: Consumer): void {
       keyLimit: mayBeAtKeyLimit(consumer, sample.owed),
       failedReport: consumer.reports.faults.length > 0 && consumer.calls.length === 0,
       fullDisk: service.waitsForSpace(consumer, clock.now),
+      backupHoldsSpace: plan.appends === true && service.wal.status === 'paused' && service.backups.size > 0,
       undecodableEntry: service.badDecoder.until > clock.now,
     })
     tally(exception === undefined ? 'judged' : `excused by ${exception}`)
