@@ -298,8 +298,12 @@ export function keysSuite(createFixture: FixtureFactory): void {
       const tail = wal.tail({ key: 'a' })
       await tail.next()
       const next = tail.next()
-      await until(() => tail.caughtUp)
+      // A follower can prove that entries had another key only if it has read them. All key tails share that read.
+      const others = wal.tail({ key: 'b', to: 5 })
+      const othersRead = others.toArray()
+      await until(() => tail.caughtUp && others.caughtUp)
       await appendKeys(wal, 'bbbb')
+      await othersRead
       await wal.truncateBefore(4)
       await wal.truncateAfter(4)
       await appendKeys(wal, 'a')
