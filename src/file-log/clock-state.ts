@@ -31,7 +31,8 @@ const NUMBERS = ['beforeId', 'ms', 'excludedMs', 'openCount', 'wall'] as const
 
 /**
  * Stores the clock state as JSON in the two-slot file `clock`. It is never fsynced, because losing it only delays
- * age-based deletion. Calls must not overlap.
+ * age-based deletion. After power loss an older state can come back, which `SegmentAgeTracker` must allow for. Calls must not
+ * overlap.
  */
 export class ClockStateFile {
   readonly #fs: FileSystem
