@@ -73,7 +73,9 @@ export class Oracles {
     this.#directory.scan()
 
     const earlier = this.#lines.findLast(line => line.writer === writer && line.id < lines[0]!.id)
-    const wasStalled = earlier?.hazard === 'pinoStalledFlush' && earlier.storedAt > lines[0]!.createdAt
+    // If its fsync has failed, the earlier line is on disk while its append still waits for another log.
+    const reopenMs = this.#syncFailedAt >= (earlier?.createdAt ?? Infinity) ? this.#diskMs : 0
+    const wasStalled = earlier?.hazard === 'pinoStalledFlush' && earlier.storedAt + reopenMs > lines[0]!.createdAt
     const canStall = wasStalled || tookMs >= 5 * SECOND || this.#directory.wasFullLately || this.#isDamaged
     let laterBytes = 0
     for (const line of lines.toReversed()) {
