@@ -75,7 +75,8 @@ export interface Actions {
   sinkFault: { consumer: string; fault: SinkFault; forMs: number }
   /** Hits `onLost` and the dead-letter function. */
   reportFault: { consumer: string; fault: SinkFault; forMs: number }
-  restart: { drains?: boolean | undefined }
+  /** Only stored scenarios step the wall clock while the process is down: a step that is never corrected looks like downtime. */
+  restart: { drains?: boolean | undefined; clockStepMs?: number | undefined }
   powerLoss: { seed: number }
   kill: { seed: number }
   pauseConsumer: { consumer: string; forMs: number }

@@ -25,9 +25,16 @@ export function stepsOf(service: Service): Steps {
     (options: T) =>
       service.isUp && step(options)
 
-  const restart = ({ drains = false }) =>
+  function clockStep({ byMs }: Actions['clockStep']): void {
+    service.clockSteppedAt = clock.now
+    service.timeBeforeStep = Date.now()
+    clock.skewMs += byMs
+  }
+
+  const restart = ({ drains = false, clockStepMs }: Actions['restart']) =>
     service.inTurn(async () => {
       await service.stop({ drains })
+      if (clockStepMs !== undefined) clockStep({ byMs: clockStepMs })
       await service.start()
     })
 
@@ -223,11 +230,7 @@ export function stepsOf(service: Service): Steps {
 
     // ---- the machine
 
-    clockStep({ byMs }) {
-      service.clockSteppedAt = clock.now
-      service.timeBeforeStep = Date.now()
-      clock.skewMs += byMs
-    },
+    clockStep,
 
     diskFull({ freeBytes, forMs }) {
       service.mayLackReserve ||= service.hasLostPower

@@ -62,7 +62,7 @@ function pausesOnlyForAHolder(service: Service): void {
       pausedLog: mayPause && hasHolder,
       // Compression tries again at least once a minute.
       failingCompression: mayPause && compression !== undefined && since(service.damagedUntil) < MINUTE,
-      fullDisk: service.disk.fullUntil > clock.now,
+      fullDisk: service.disk.fullUntil > clock.now && (mayPause || service.wal.segments().length === 1),
       backupHoldsSpace: service.backups.size > 0,
     })
     if (since(openAt, service.openedAt) > PATIENCE_MS && !excuses.cover(PATIENCE_MS))
@@ -78,7 +78,8 @@ function pausesOnlyForAHolder(service: Service): void {
 /** Whatever the sink does, an entry gets its next call as soon as that is due and a slot is free. */
 function callsWhenDue(service: Service, consumer: Consumer): void {
   const { plan, policy, ledger, busy } = consumer
-  const { concurrency = 1, lingerMs = 0, chunkMaxEntries = Infinity, maxAgeMs = Infinity } = plan.options
+  const { concurrency = 1, lingerMs = 0, maxAgeMs = Infinity } = plan.options
+  const { chunkMaxEntries = Infinity, chunkMaxBytes = 1 << 20 } = plan.options
   const readMs = service.readMs + (plan.isOnFollower ? 2 * FOLLOWER_POLL_MS : 0)
   const excuses = new Excuses()
   /** By lane, the time until which it has a reason to wait. What is under `undefined` applies to all. */
@@ -113,10 +114,19 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
   // The model does not see for how long a write to the dead-letter log occupies a slot.
   consumer.on('giveUp', () => wait(undefined, 0))
 
+  function hasFullChunk(lane: Lane): boolean {
+    let bytes = 0
+    const last = ledger.queueOf(lane).find(({ data }, at) => {
+      bytes += data.filler.length
+      return at + 1 >= chunkMaxEntries || bytes >= chunkMaxBytes
+    })
+    return last !== undefined && since(last.storedAt!) > readMs
+  }
+
   function dueAt(message: Message): number {
     const lane = ledger.laneOf(message)
     const failure = policy.failures.get(lane)
-    const isFull = since(ledger.queueOf(lane)[chunkMaxEntries - 1]?.storedAt ?? Infinity) > readMs
+    const isFull = lingerMs > 0 && hasFullChunk(lane)
     const isRetry = failure !== undefined && policy.isIntact(failure.call.messages)
     const readyAt = Math.max(
       message.storedAt!,

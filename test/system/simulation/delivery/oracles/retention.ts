@@ -49,6 +49,13 @@ function deletesOnlyForAReason(service: Service): void {
   let droppedUpTo = 0
   service.on('drop', ({ lastIndex }) => (droppedUpTo = lastIndex))
 
+  /** The segments that crash recovery has begun while the whole log was too small for a rotation. They do not count. */
+  const splits = new Set<string>()
+  service.on('open', survivingIndex => {
+    const isSmall = bytesOf(model.messages) < (plan.wal.segmentMaxBytes ?? 0) / 2
+    if (survivingIndex > 0 && isSmall) splits.add(segmentsOf(service).at(-1)!.name)
+  })
+
   function needsSpace(): boolean {
     if (maxBytes === Infinity) return false
     const from = Math.min(clock.now - SECOND, ...[...service.pending].map(({ startedAt }) => startedAt))
@@ -69,7 +76,8 @@ function deletesOnlyForAReason(service: Service): void {
 
     const mustDrop = retention.whenFull === 'drop-oldest' && (service.wasDiskFull() || needsSpace())
     const isOld = since(messages.at(-1)!.createdAt) > maxAgeMs
-    const isDue = retention.deleteConsumed || segments.length > maxSegments || isOld || mustDrop || needsSpace()
+    const isTooMany = 1 + segments.slice(1).filter(({ name }) => !splits.has(name)).length > maxSegments
+    const isDue = retention.deleteConsumed || isTooMany || isOld || mustDrop || needsSpace()
     if (!isDue) run.alarm('retention:deleted-early', `${detail}, of ${bytesOnDisk(service)} bytes`)
     // A backup cannot stop a deletion that has begun, and has no use for the entries that follow a cut.
     if ([...service.backups].some(({ startedAt }) => since(startedAt) > SECOND && startedAt > service.cutAt))
