@@ -39,7 +39,7 @@ export function checkLiveness(history: History, run: Run): void {
     // Any design answers some calls within the first timeout.
     const [from, to] = [step.at + timeoutMs, step.at + step.forMs]
     if (hadFault(from, to) || history.had(['restart'], from - 2 * timeoutMs, to)) continue
-    const goodput = successesPerMs(calls, from, to) / history.capacity
+    const goodput = successesPerMs(history, from, to) / history.capacity
     if (goodput < MIN_GOODPUT) alarm('liveness:goodput', `${Math.round(100 * goodput)}%`)
   }
 }
@@ -69,10 +69,12 @@ function checkDeadlines(history: History, run: Run): void {
  * The calls of one commit are answered together, and a period holds only a few commits. It is therefore widened to the
  * nearest answers, or the rate would depend on which side of its ends a commit falls.
  */
-function successesPerMs(calls: readonly Call[], from: number, to: number): number {
+function successesPerMs({ calls, plan: { workMs } }: History, from: number, to: number): number {
   const times = calls.flatMap(call => (call.outcome === 'ok' ? [call.endedAt!] : [])).sort((a, b) => a - b)
   const start = times.findLast(time => time <= from) ?? from
-  const end = times.find(time => time >= to) ?? to
+  // The answers to one group of calls can be one function apart.
+  const first = times.find(time => time >= to) ?? to
+  const end = times.findLast(time => time >= first && time <= first + workMs + 1) ?? to
   return times.filter(time => time > start && time <= end).length / (end - start)
 }
 

@@ -288,6 +288,8 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
       try {
         return await this.#run(handle).finally(() => this.runs.delete(run))
       } catch (error) {
+        // The events of the run's last moment are still on their way.
+        await new Promise(resolve => process.nextTick(resolve))
         if (this.handle !== handle) return
         this.#recover(handle, error as WalError)
         await sleep(RERUN_DELAY_MS)

@@ -36,7 +36,7 @@ function explainsRejection(
       // The default reserve exists for these calls. A restored or copied log has had no chance to create one.
       const usesReserve = ['open', 'truncateBefore'].includes(name) && !reserveBytes && service.directory === '/log'
       const isFull = service.wasDiskFull(startedAt) || retention?.maxBytes !== undefined
-      return isFull && !usesReserve
+      return isFull && (!usesReserve || (name === 'open' && allows('unsyncedReserve', service.mayLackReserve)))
     }
     case 'WAL_IO':
     case 'WAL_CORRUPT': {

@@ -61,7 +61,8 @@ function pausesOnlyForAHolder(service: Service): void {
     excuses.note({
       pausedLog: mayPause && hasHolder,
       // Compression tries again at least once a minute.
-      failingCompression: mayPause && compression !== undefined && since(service.damagedUntil) < MINUTE,
+      failingCompression:
+        mayPause && compression !== undefined && since(service.damagedUntil, service.disk.fullUntil) < MINUTE,
       fullDisk: service.disk.fullUntil > clock.now && (mayPause || service.wal.segments().length === 1),
       backupHoldsSpace: service.backups.size > 0,
     })

@@ -48,6 +48,10 @@ function obeysLimits(consumer: Consumer): void {
 function obeysDecisions(consumer: Consumer): void {
   const { policy } = consumer
   const halves = new WeakSet<Call>()
+  /** The size of the last chunk that was finished, once one has been split. It counts as a size that has worked. */
+  let workingSize: number | undefined
+  consumer.on('giveUp', () => (workingSize &&= 1))
+  consumer.on('reply', ({ messages }, { status }) => status === 200 && (workingSize &&= policy.countUnits(messages)))
 
   function follows(decision: Decision, { call: failed, hasTimedOut }: Failure, call: Call): boolean {
     const [before, now] = [policy.countUnits(failed.messages), policy.countUnits(call.messages)]
@@ -56,9 +60,11 @@ function obeysDecisions(consumer: Consumer): void {
     if (decision === 'skip' || decision === 'dead-letter') return !startsAlike
     if (decision === 'retry' && !(hasTimedOut && before > 1)) return isSameChunk(failed.messages, call.messages)
 
-    // A chunk that had grown back returns to the size that worked, which can be more than half.
+    // A chunk that had grown back returns to the size that worked, which can be more or less than half.
+    const least = Math.min(before >> 1, workingSize ?? Infinity)
+    workingSize = Infinity
     halves.add(call)
-    return startsAlike && now >= before >> 1 && now <= (halves.has(failed) ? Math.ceil(before / 2) : before - 1)
+    return startsAlike && now >= least && now <= (halves.has(failed) ? Math.ceil(before / 2) : before - 1)
   }
 
   consumer.on('call', (call, _entries, _context, previous) => {
