@@ -55,6 +55,7 @@ export async function checkMessages(machine: Machine, run: Run, withLarge: boole
   const serve = () => ({
     echo: (value: unknown) => ++runs && value,
     changed: (i: number) => ++runs && CHANGED[i],
+    measure: (text: string) => ++runs && text.length,
     large: () => ++runs && tooLarge(),
     fail(i: number) {
       runs++
@@ -81,6 +82,8 @@ export async function checkMessages(machine: Machine, run: Run, withLarge: boole
     if (!withLarge || service.isOwner) continue
     await expectCall('WAL_ENTRY_TOO_LARGE', 0, 'echo', tooLarge())
     await expectCall('WAL_OUTCOME_UNKNOWN', 1, 'large')
+    // Together, these exceed what may be waiting at once.
+    for (let i = 0; i < 10; i++) await expectCall(8_000_000, 1, 'measure', 'x'.repeat(8_000_000))
   }
   for (const service of services.reverse()) await service.close()
 

@@ -82,7 +82,7 @@ export class Commands {
     }
   }
 
-  /** All aggregates have the same source text. A release changes either that text or the names. */
+  /** All aggregates have the same source text. Releases change that of `evolve`, that of `initial`, and the names in turn. */
   #define(number: number): Reducer {
     const { release, maxCached } = this.#world
     const salt = 3 * release + number
@@ -94,11 +94,12 @@ export class Commands {
       const digest = nextDigest(state.digest, event, version, salt)
       return { digest, contact: event.email ? contact(event.email) : state.contact }
     }
+    const initial = () => ({ digest: 0, contact: contact('') })
     const states = aggregates(this.#wal, {
-      initial: () => ({ digest: 0, contact: contact('') }),
-      evolve: release % 2 === 0 ? step : (state, event, context) => step(state, event, context),
+      initial: release % 3 === 2 ? () => initial() : initial,
+      evolve: release % 3 === 0 ? step : (state, event, context) => step(state, event, context),
       maxCached,
-      snapshots: `aggregate${number}-${release >> 1}`,
+      snapshots: `aggregate${number}-${Math.floor(release / 3)}`,
     })
     return { states, salt, isStorable }
   }
@@ -180,8 +181,16 @@ export class Commands {
   /** A command without events. */
   async #read(operation: 'refuse' | 'total', reducer: Reducer, key: string): Promise<void> {
     const expectCurrent = this.#observeReads()
-    if (operation === 'total')
-      return expectCurrent((await command(this.#wal, ({ load }) => this.#loadKeys(load))).value)
+    if (operation === 'total') {
+      // It loads every key, so its result covers every entry that was committed before it.
+      const [later, from] = [this.#world.history.observe(), this.#wal.committedIndex]
+      const { value: reads, lastIndex } = await command(this.#wal, ({ load }) => this.#loadKeys(load))
+      later(({ entries }) => {
+        if (entries.some(({ index }) => lastIndex < index && index <= from))
+          this.#world.run.alarm('snapshots:wrong-result', `a read ended at ${lastIndex}`)
+      })
+      return expectCurrent(reads)
+    }
 
     let saw: Read[] = []
     const decide = (state: State) => {

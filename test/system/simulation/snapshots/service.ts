@@ -53,7 +53,7 @@ export class Service {
   readonly #checkpoints: Checkpoints
   #wal!: Wal<Event>
   #commands!: Commands
-  #release = 2
+  #release = 3
   /** The operations of this process that have not settled. */
   #running = new Set<Promise<void>>()
   /** The addresses that compact() has reported as erased. */
