@@ -219,10 +219,15 @@ export class Service {
   async #close(): Promise<void> {
     const startedAt = clock.now
     await this.#wal.close().catch(error => this.#checkCause(error, this.#wal, startedAt))
+    // A query that close() has interrupted can finish its read. Nothing may write.
+    const { fileSystem } = this.#disk
+    fileSystem.onOperation = ({ kind, path }) => this.#run.alarm('snapshots:active-after-close', `${kind} ${path}`)
+    await sleep(SECOND)
     const { operations } = this.#disk
-    await sleep(MINUTE)
+    await sleep(MINUTE - SECOND)
+    fileSystem.onOperation = undefined
     const isBusy = this.#disk.operations > operations || productTimers().length > 0
-    if (isBusy || this.#disk.fileSystem.openFiles > 0) this.#run.alarm('snapshots:active-after-close')
+    if (isBusy || fileSystem.openFiles > 0) this.#run.alarm('snapshots:active-after-close')
     if (this.#running.size > 0) this.#run.alarm('snapshots:never-settles')
   }
 
