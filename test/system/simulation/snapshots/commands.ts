@@ -82,7 +82,7 @@ export class Commands {
     }
   }
 
-  /** All aggregates have the same source text. Releases change that of `evolve`, that of `initial`, and the names in turn. */
+  /** All aggregates have the same source text. Of three releases, one changes only `evolve`, and one only `initial`. */
   #define(number: number): Reducer {
     const { release, maxCached } = this.#world
     const salt = 3 * release + number

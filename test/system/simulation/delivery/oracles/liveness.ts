@@ -58,11 +58,11 @@ function pausesOnlyForAHolder(service: Service): void {
     })
     const { compression, retention } = service.plan.wal
     const mayPause = retention?.whenFull !== 'drop-oldest'
+    // Compression tries again at least once a minute.
+    const hadTrouble = since(service.damagedUntil, service.disk.fullUntil) < MINUTE
     excuses.note({
       pausedLog: mayPause && hasHolder,
-      // Compression tries again at least once a minute.
-      failingCompression:
-        mayPause && compression !== undefined && since(service.damagedUntil, service.disk.fullUntil) < MINUTE,
+      failingCompression: mayPause && compression !== undefined && hadTrouble,
       fullDisk: service.disk.fullUntil > clock.now && (mayPause || service.wal.segments().length === 1),
       backupHoldsSpace: service.backups.size > 0,
     })
