@@ -23,14 +23,14 @@ async function updateView(directory: string): Promise<Sale[]> {
       'INSERT INTO sold VALUES (?, ?) ON CONFLICT DO UPDATE SET quantity = quantity + excluded.quantity',
     )
 
-    const catchUp = readModel(wal, {
+    const model = readModel(wal, {
       database,
       apply({ index, data }) {
         add.run(data.product, data.quantity)
         if (index % 1000 === 0) report(index)
       },
     })
-    await catchUp()
+    await model.catchUp()
 
     // The rows have no prototype, so they would not equal plain objects.
     const rows = database.prepare('SELECT * FROM sold ORDER BY product').all()

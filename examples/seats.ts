@@ -58,6 +58,6 @@ export function serve(owned: Wal<Event>) {
       }),
 
     customer: async (id: string) => (await customers.load(id)).state,
-    seats: () => owned.keys({ prefix: 'seat-' }).toArray(),
+    seats: () => owned.keys({ keyPrefix: 'seat-' }).toArray(),
   }
 }

@@ -48,7 +48,7 @@ export interface TrimReport {
   /** Total size of the deleted segments. */
   freedBytes: number
   /** Names of the consumers whose retention holds limited the trim. */
-  heldFor: string[]
+  heldBy: string[]
 }
 
 const optionRules = {
@@ -134,8 +134,8 @@ async function trimBy(
     ...chain.linked.slice(0, -1).filter((_, i) => sealedLastIndex(chain.linked, i) < firstIndex),
   ]
   // Do not report holds if the log already starts at the requested index.
-  const heldFor = holds.filter(({ from }) => from < wanted && firstIndex < wanted).map(({ name }) => name)
-  const report = { firstIndex, removedSegments: obsolete.length, freedBytes: sum(obsolete), heldFor }
+  const heldBy = holds.filter(({ from }) => from < wanted && firstIndex < wanted).map(({ name }) => name)
+  const report = { firstIndex, removedSegments: obsolete.length, freedBytes: sum(obsolete), heldBy }
   if (file === undefined || (firstIndex === chain.firstIndex && obsolete.length === 0)) return report
   const reserve = new Reserve({ fs, directory, bytes: 0, logger: defaultLogger })
   await reserve.use(() => file.write(encodeManifest({ ...manifest, firstIndex }), { sync: true, both: true }))

@@ -211,7 +211,7 @@ describe('the error policy', () => {
   })
 
   it.each([
-    ['skip', { then: 'skip' as const }, 'entry skipped'],
+    ['skip', { whenExhausted: 'skip' as const }, 'entry skipped'],
     ['deadLetter', {}, 'entry dead-lettered'],
   ])('emits and logs %s after the last attempt', async (event, last, line) => {
     const clock = new ManualClock()
@@ -290,7 +290,7 @@ describe('the error policy', () => {
       'WAL_INVALID_OPTION',
     )
     await walError(
-      wal.consumer('a').run(() => {}, { retry: { then: 'dead-letter' } }),
+      wal.consumer('a').run(() => {}, { retry: { whenExhausted: 'dead-letter' } }),
       'WAL_INVALID_OPTION',
     )
     await wal.close()

@@ -51,8 +51,11 @@ describe('retries', () => {
     ["onError: 'retry'", { onError: 'retry', retry: quickly }],
     ['an onError function', { onError: () => 'retry', retry: quickly }],
     ['an onError function and deadLetter', { onError: () => 'retry', retry: quickly, deadLetter: async () => {} }],
-    ['an onError function and retry.then', { onError: () => 'retry', retry: { ...quickly, then: 'skip' } }],
-    ['attempts: Infinity', { retry: { ...quickly, attempts: Infinity, then: 'skip' } }],
+    [
+      'an onError function and retry.whenExhausted',
+      { onError: () => 'retry', retry: { ...quickly, whenExhausted: 'skip' } },
+    ],
+    ['attempts: Infinity', { retry: { ...quickly, attempts: Infinity, whenExhausted: 'skip' } }],
   ])('are unlimited with %s', async (_, options) => {
     const { calls, caughtUp } = start(await filled(1), options, (_, call) => call < 30)
     await caughtUp()
@@ -60,8 +63,8 @@ describe('retries', () => {
   })
 
   it.each<[string, RunOptions<string>]>([
-    ['retry.attempts', { onError: () => 'retry', retry: { ...quickly, attempts: 10, then: 'skip' } }],
-    ['retry.then', { retry: { ...quickly, then: 'skip' } }],
+    ['retry.attempts', { onError: () => 'retry', retry: { ...quickly, attempts: 10, whenExhausted: 'skip' } }],
+    ['retry.whenExhausted', { retry: { ...quickly, whenExhausted: 'skip' } }],
     ['deadLetter', { retry: quickly, deadLetter: async () => undefined }],
   ])('end after 10 attempts if %s is set', async (_, options) => {
     const { calls, caughtUp } = start(await filled(1), options, () => true)
@@ -105,7 +108,7 @@ describe('retries', () => {
   })
 
   it('are counted for each part of a split chunk', async () => {
-    const retry = { ...quickly, attempts: 2, then: 'skip' } as const
+    const retry = { ...quickly, attempts: 2, whenExhausted: 'skip' } as const
     const { calls, caughtUp } = start(await filled(8), { retry }, chunk => chunk.includes(3))
     await caughtUp()
     expect(calls.filter(chunk => chunk.includes(3)).map(chunk => chunk.length)).toEqual([8, 8, 4, 4, 2, 2, 1, 1])
@@ -133,7 +136,7 @@ describe('{ retryAfterMs }', () => {
     const clock = new VirtualClock()
     const times: number[] = []
     const onError = () => ({ retryAfterMs: 5000 })
-    const options = { onError, retry: { attempts: 1, then: 'skip' as const }, chunkMaxEntries: 1 }
+    const options = { onError, retry: { attempts: 1, whenExhausted: 'skip' as const }, chunkMaxEntries: 1 }
     await start(await filled(2, { clock }), options, () => times.push(clock.monotonic()) === 1).caughtUp()
     expect(times[1]! - times[0]!).toBe(5000)
   })

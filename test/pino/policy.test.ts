@@ -82,9 +82,9 @@ describe('a refused line', () => {
     await until(() => sink.stored.length === 30)
   })
 
-  it("is counted if retry.then: 'skip' gives it up", async () => {
+  it("is counted if retry.whenExhausted: 'skip' gives it up", async () => {
     const sink = await startSink(() => 503)
-    const retry = { attempts: 2, minDelayMs: 1, then: 'skip' } as const
+    const retry = { attempts: 2, minDelayMs: 1, whenExhausted: 'skip' } as const
     const transport = await openTransport({ url: sink.url, retry, exitTimeoutMs: 8000 })
     await transport.log(1, 3)
     await transport.exit()

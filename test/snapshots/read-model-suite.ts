@@ -29,7 +29,7 @@ export function sumsIn(database: Database, wal: ReadableWal<number>, { afterAppl
   database.exec('CREATE TABLE IF NOT EXISTS sums (key TEXT PRIMARY KEY, n INTEGER)')
   const add = database.prepare('INSERT INTO sums VALUES (?, ?) ON CONFLICT DO UPDATE SET n = n + excluded.n')
   const select = database.prepare('SELECT n FROM sums WHERE key = ?')
-  const catchUp = readModel(wal, {
+  const { catchUp } = readModel(wal, {
     database,
     keyPrefix: 'k',
     apply({ index, key, data }) {
@@ -190,7 +190,7 @@ export function readModelSuite(connect: (path: string) => Database): void {
       { exec() {}, prepare: () => ({ ...statement, get: () => statement }) },
     ]
     for (const database of drivers) {
-      const catchUp = async () => readModel(wal, { database: database as never, apply() {} })()
+      const catchUp = async () => readModel(wal, { database: database as never, apply() {} }).catchUp()
       await expect(catchUp()).rejects.toThrow(/asynchronous driver/)
     }
   })

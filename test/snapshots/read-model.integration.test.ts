@@ -47,9 +47,9 @@ it('runs no query of Drizzle that lacks run()', async () => {
   await using wal = await openMemoryWal({ encoding: json<number>() })
   await wal.append(100)
   for (const apply of [insert, async (entry: { data: number }) => insert(entry)])
-    await expect(readModel(wal, { database, apply })()).rejects.toThrow(/must be synchronous/)
+    await expect(readModel(wal, { database, apply }).catchUp()).rejects.toThrow(/must be synchronous/)
 
-  await readModel(wal, { database, apply: entry => db.transaction(() => insert(entry).run()) })()
+  await readModel(wal, { database, apply: entry => db.transaction(() => insert(entry).run()) }).catchUp()
   expect(db.select().from(payments).all()).toEqual([{ cents: 100 }])
 })
 

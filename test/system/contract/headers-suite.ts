@@ -125,7 +125,7 @@ export function headersSuite(createFixture: FixtureFactory): void {
         for (const { headers } of entries) handled.push(headers)
         throw new Error('refused')
       }
-      const retry = { attempts: 1, then: 'dead-letter' } as const
+      const retry = { attempts: 1, whenExhausted: 'dead-letter' } as const
       const ran = consumer.run(handle, { chunkMaxEntries: 1, retry, deadLetter: dead, signal: stop.signal })
       const letters = dead.tail({ to: 2 })
       expect(headersOf(await collectEntries(letters))).toMatchObject([{ n: '1' }, { n: '2' }])

@@ -82,7 +82,7 @@ class Generator {
     const deadLetter = random.maybe(policy === 'dead-letter' ? 1 : isCrowd ? 0 : 0.6, ...DEAD_LETTERS)
     const retry = {
       attempts: random.maybe(isPersistent ? 0 : 0.3, 1, 3, 4),
-      then: random.maybe(isPersistent ? 0 : 0.3, 'skip', 'stop', deadLetter && 'dead-letter'),
+      whenExhausted: random.maybe(isPersistent ? 0 : 0.3, 'skip', 'stop', deadLetter && 'dead-letter'),
       minDelayMs: random.maybe(0.3, SECOND, 5 * SECOND),
       maxDelayMs: random.maybe(0.6, 5 * SECOND, 30 * SECOND, MINUTE),
       jitter: random.maybe(0.2, true, 0.5, false),

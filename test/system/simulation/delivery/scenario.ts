@@ -123,7 +123,7 @@ export function isValid({ wal, consumers, steps }: Plan): boolean {
   // A handler that appends to a log which only its own progress can free waits for ever.
   const canPause = wal.retention?.maxBytes !== undefined && wal.retention.whenFull !== 'drop-oldest'
   const lacksDeadLetter = ({ policy, retry, deadLetter }: ConsumerPlan) =>
-    !deadLetter && [policy, retry?.then].includes('dead-letter')
+    !deadLetter && [policy, retry?.whenExhausted].includes('dead-letter')
   return (
     !consumers.some(lacksDeadLetter) &&
     (!Array.isArray(holds) || holds.every(exists)) &&
