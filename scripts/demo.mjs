@@ -3,10 +3,12 @@ import { spawnSync } from 'node:child_process'
 import { cpSync } from 'node:fs'
 import { resolve } from 'node:path'
 
-console.log('Building examples/01-flights.ts, which imports 20,000 flights and is killed on the way...')
+console.log(
+  'Building examples/exactly-once-ingestion/import-flights.ts, which imports 20,000 flights and is killed on the way...',
+)
 const { build } = await import('rolldown')
 await build({
-  input: 'examples/01-flights.ts',
+  input: 'examples/exactly-once-ingestion/import-flights.ts',
   platform: 'node',
   // The example has `await using`, which Node.js parses only from version 24. The helper is in @oxc-project.
   transform: { target: 'node20' },
@@ -17,4 +19,4 @@ await build({
 })
 cpSync('src/streams/load-readable-stream.cjs', 'build/demo/load-readable-stream.cjs')
 
-process.exitCode = spawnSync(process.execPath, ['build/demo/01-flights.js'], { stdio: 'inherit' }).status ?? 1
+process.exitCode = spawnSync(process.execPath, ['build/demo/import-flights.js'], { stdio: 'inherit' }).status ?? 1

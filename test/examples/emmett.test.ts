@@ -9,7 +9,7 @@ import {
   type ReadEventMetadataWithGlobalPosition,
 } from '@event-driven-io/emmett'
 import { afterEach, beforeAll, beforeEach, expect, it } from 'vitest'
-import { openEventStore, type WalrusEventStore } from '../../examples/emmett-store.js'
+import { openEventStore, type WalrusEventStore } from '../../examples/integrations/emmett-store.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 

@@ -17,7 +17,7 @@ import { tempDirectory } from '../helpers/temp-directory.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { compileExamples } from './compile.js'
 
-const NAME = '06-event-sourced-service'
+const NAME = 'service'
 const IMPORT = /^import .*/gm
 const WORKERS = 2
 const RELOADS = IS_SOAK ? 50 : 4
@@ -29,7 +29,7 @@ const eventually = (check: () => unknown) => vi.waitFor(check, { timeout: 100_00
 const scripts = { 'node:http': '', Fastify: '' }
 beforeAll(async () => {
   requireTools('pm2')
-  const directory = await compileExamples('service')
+  const directory = join(await compileExamples('service'), 'event-sourced-service')
   scripts['node:http'] = join(directory, `${NAME}.js`)
   scripts.Fastify = join(directory, `${NAME}-fastify.js`)
   const read = (name: string) => readFileSync(join(directory, `${name}.js`), 'utf8')
@@ -153,7 +153,7 @@ async function subscribe({ open }: Service, lastKey: string) {
 }
 
 it.each([NAME, 'seats', 'seats-server'])('shows all of %s.ts in the guide', name => {
-  const source = readFileSync(fromRoot('examples', `${name}.ts`), 'utf8')
+  const source = readFileSync(fromRoot('examples/event-sourced-service', `${name}.ts`), 'utf8')
   // The first paragraph has the imports, which differ because the guide's code is one module.
   for (const paragraph of source.replaceAll('export ', '').split('\n\n').slice(1)) expect(guide).toContain(paragraph)
 })

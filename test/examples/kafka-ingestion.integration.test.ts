@@ -27,7 +27,7 @@ const clientOptions = () => ({
 })
 
 beforeAll(async () => {
-  program = join(await compileExamples('kafka'), '11-kafka-ingestion.js')
+  program = join(await compileExamples('kafka'), 'exactly-once-ingestion/kafka-ingestion.js')
   server = await startKafka()
   admin = new Admin(clientOptions())
   // The first request for a group creates the offsets topic, which can outlast the example's retries.

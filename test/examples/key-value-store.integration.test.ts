@@ -8,7 +8,7 @@ import { afterEach, beforeAll, beforeEach, expect, it, onTestFinished, vi } from
 import { json, openWal, snapshotStore } from 'walrus-wal'
 import { backupWal } from 'walrus-wal/admin'
 import { directoryStore, restoreWal, shipWal } from 'walrus-wal/ship'
-import { openStore } from '../../examples/key-value-store.js'
+import { openStore } from '../../examples/durable-in-memory-state/key-value-store.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { compileExamples } from './compile.js'
 
@@ -20,7 +20,7 @@ let root: string
 let directory: string
 
 beforeAll(async () => {
-  compiled = pathToFileURL(join(await compileExamples('key-value'), 'key-value-store.js')).href
+  compiled = pathToFileURL(join(await compileExamples('key-value'), 'durable-in-memory-state/key-value-store.js')).href
 })
 beforeEach(() => {
   root = tempDirectory('key-value')

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import mqtt from 'mqtt'
 import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { followWal, openWal } from 'walrus-wal'
-import { openMqttOutbox } from '../../examples/mqtt-outbox.js'
+import { openMqttOutbox } from '../../examples/integrations/mqtt-outbox.js'
 import { requireTools } from '../helpers/machine.js'
 import { freePort } from '../jetstream/server.js'
 import { programDirectory, startProgram } from '../pino/app.js'
@@ -18,7 +18,7 @@ const until = (condition: () => unknown) => vi.waitUntil(condition, { timeout: 6
 
 let example: string
 beforeAll(async () => {
-  example = join(await compileExamples('mqtt-outbox'), '13-mqtt-outbox.js')
+  example = join(await compileExamples('mqtt-outbox'), 'integrations/mqtt.js')
 })
 
 /** The broker saves the subscriber's session when it stops, and queues without limit, as the examples' README advises. */

@@ -1,4 +1,4 @@
-// examples.test.ts runs 14-otlp-exporter.ts, which exports spans through an outage and a kill.
+// examples.test.ts runs integrations/otlp.ts, which exports spans through an outage and a kill.
 import { spawn } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -11,7 +11,7 @@ import { BatchLogRecordProcessor, LoggerProvider } from '@opentelemetry/sdk-logs
 import { MeterProvider, PeriodicExportingMetricReader } from '@opentelemetry/sdk-metrics'
 import { BasicTracerProvider, BatchSpanProcessor } from '@opentelemetry/sdk-trace-base'
 import { expect, it, onTestFinished } from 'vitest'
-import { type DurableExporterOptions, openDurableExporter } from '../../examples/otlp-exporter.js'
+import { type DurableExporterOptions, openDurableExporter } from '../../examples/integrations/otlp-exporter.js'
 import { requireTools } from '../helpers/machine.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { startSink } from '../http/sink.js'

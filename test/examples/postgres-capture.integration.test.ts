@@ -6,7 +6,7 @@ import { createInterface } from 'node:readline'
 import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { json, openWal } from 'walrus-wal'
-import type { Change } from '../../examples/08-postgres-capture.js'
+import type { Change } from '../../examples/exactly-once-ingestion/postgres-capture.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { compileExamples } from './compile.js'
 import { type PostgresServer, startPostgres } from './postgres-server.js'
@@ -20,7 +20,7 @@ let directory: string
 const connect = ({ url }: PostgresServer) => new pg.Pool({ connectionString: url, max: 12 }).on('error', () => {})
 
 beforeAll(async () => {
-  program = join(await compileExamples('postgres'), '08-postgres-capture.js')
+  program = join(await compileExamples('postgres'), 'exactly-once-ingestion/postgres-capture.js')
   server = await startPostgres()
   pool = connect(server)
 })

@@ -1,8 +1,8 @@
 import { readFileSync, rmSync } from 'node:fs'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import * as Y from 'yjs'
-import { fold, readKey, reclaim, yieldToFold } from '../../examples/reclaim.js'
-import { openDocuments } from '../../examples/yjs-store.js'
+import { fold, readKey, reclaim, yieldToFold } from '../../examples/integrations/reclaim.js'
+import { openDocuments } from '../../examples/integrations/yjs-store.js'
 import type { Entry, Wal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
@@ -22,7 +22,7 @@ async function addGarbage(wal: Wal<string>): Promise<void> {
 }
 
 it('imports only walrus-wal', () => {
-  const source = readFileSync(fromRoot('examples/reclaim.ts'), 'utf8')
+  const source = readFileSync(fromRoot('examples/integrations/reclaim.ts'), 'utf8')
   expect(source.match(/(?<=from ')[^']+/g)).toEqual(['walrus-wal'])
 })
 

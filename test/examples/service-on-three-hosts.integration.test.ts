@@ -38,7 +38,7 @@ type Host = Awaited<ReturnType<typeof startHost>>
 it('keeps every booking through a clean stop, and the loss of the owner together with a server', async () => {
   const cluster = await NatsCluster.start()
   onTestFinished(() => cluster.remove())
-  const script = join(await compileExamples('three-hosts'), '15-service-on-three-hosts.js')
+  const script = join(await compileExamples('three-hosts'), 'event-sourced-service/service-on-three-hosts.js')
   const connection = await cluster.connect()
   // The first host is the owner, because the others start after it is healthy.
   const first = await startHost(script, cluster)

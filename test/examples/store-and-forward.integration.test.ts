@@ -4,7 +4,7 @@ import { readdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { json } from 'node:stream/consumers'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
-import { serve } from '../../examples/demo.js'
+import { serve } from '../../examples/support/demo.js'
 import { verifyWal } from '../../src/admin/index.js'
 import { json as jsonEncoding, openWal } from '../../src/index.js'
 import { requireRoot } from '../helpers/machine.js'
@@ -23,7 +23,7 @@ type Message = { readings: { number: number }[] } | { lost: { firstIndex: number
 
 let example: string
 beforeAll(async () => {
-  example = join(await compileExamples('store-and-forward'), '10-store-and-forward.js')
+  example = join(await compileExamples('store-and-forward'), 'store-and-forward/sensor-buffer.js')
 })
 
 /** Allocated bytes. Reads the newest files first, so that a segment and the one that replaced it never both count. */

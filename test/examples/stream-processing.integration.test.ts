@@ -12,7 +12,7 @@ import {
   type Flight,
   type Total,
   type Weather,
-} from '../../examples/flight-pipelines.js'
+} from '../../examples/stream-processing/flight-pipelines.js'
 import { runNode } from '../helpers/process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { IS_SOAK } from '../helpers/tier.js'
@@ -26,7 +26,7 @@ const [HOUR, DAY] = [3_600_000, 86_400_000]
 
 let program: string
 beforeAll(async () => {
-  program = join(await compileExamples('stream-processing'), '17-stream-processing.js')
+  program = join(await compileExamples('stream-processing'), 'stream-processing/flight-delays.js')
 })
 
 function newDirectory(): string {

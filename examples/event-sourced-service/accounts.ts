@@ -2,7 +2,7 @@
 // leaves half of a transfer.
 import assert from 'node:assert/strict'
 import { json, openWal, type Wal, WalError } from 'walrus-wal'
-import { isChild, report, runUntilKilled, tempDirectory } from './demo.js'
+import { isChild, report, runUntilKilled, tempDirectory } from '../support/demo.js'
 
 type Posting = { reference: string; cents: number }
 

@@ -1,7 +1,7 @@
 // An inbox that stores each message once, even if it is redelivered concurrently, out of order or after a crash.
 import assert from 'node:assert/strict'
 import { json, openWal, type Wal, WalError } from 'walrus-wal'
-import { isChild, report, runUntilKilled, tempDirectory } from './demo.js'
+import { isChild, report, runUntilKilled, tempDirectory } from '../support/demo.js'
 
 type Payment = { id: string; cents: number }
 

@@ -3,8 +3,8 @@ import assert from 'node:assert/strict'
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { json, openWal, type Wal } from 'walrus-wal'
-import { isChild, report, runUntilKilled, tempDirectory } from './demo.js'
-import { type Flight, flights } from './flights.js'
+import { isChild, report, runUntilKilled, tempDirectory } from '../support/demo.js'
+import { type Flight, flights } from '../support/flights.js'
 
 // The sizes are far below the defaults, so that this small import spans many commits and several segments.
 function openFlights(directory: string) {
@@ -82,5 +82,7 @@ if (isChild) {
     flights,
   )
   console.log(`   All ${format(stored.length)} flights match, in order. None was lost or duplicated.`)
-  console.log('\nThe code is in examples/01-flights.ts. Continue with docs/getting-started.md.')
+  console.log(
+    '\nThe code is in examples/exactly-once-ingestion/import-flights.ts. Continue with docs/getting-started.md.',
+  )
 }

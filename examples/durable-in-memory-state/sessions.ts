@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { readdirSync, statSync } from 'node:fs'
 import { join } from 'node:path'
-import { isChild, report, runUntilKilled, tempDirectory } from './demo.js'
+import { isChild, report, runUntilKilled, tempDirectory } from '../support/demo.js'
 import { openStore } from './key-value-store.js'
 
 const keys = Array.from({ length: 20 }, (_, n) => `session-${n}`)

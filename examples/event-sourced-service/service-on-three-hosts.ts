@@ -1,4 +1,4 @@
-// The service of example 06, replicated by three NATS servers. Every host runs this same program.
+// The service of service.ts, replicated by three NATS servers. Every host runs this same program.
 import { connect } from '@nats-io/transport-node'
 import { json } from 'walrus-wal'
 import { followJetStreamWal, serveJetStreamWal } from 'walrus-wal/jetstream'

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { buffer } from 'node:stream/consumers'
 import { ProtobufTraceSerializer } from '@opentelemetry/otlp-transformer'
 import { BasicTracerProvider, BatchSpanProcessor } from '@opentelemetry/sdk-trace-base'
-import { isChild, report, runUntilKilled, serve, tempDirectory } from './demo.js'
+import { isChild, report, runUntilKilled, serve, tempDirectory } from '../support/demo.js'
 import { openDurableExporter } from './otlp-exporter.js'
 
 async function handleOrders(directory: string, url: string, first: number, last: number): Promise<void> {

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict'
 import { readdirSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import * as Y from 'yjs'
-import { isChild, report, runUntilKilled, tempDirectory } from './demo.js'
+import { isChild, report, runUntilKilled, tempDirectory } from '../support/demo.js'
 import { openDocuments } from './yjs-store.js'
 
 const NAMES = Array.from({ length: 10 }, (_, n) => `note-${n}`)

@@ -5,7 +5,8 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { merge } from 'rxjs'
 import { json, openWal } from 'walrus-wal'
-import { tempDirectory } from './demo.js'
+import { tempDirectory } from '../support/demo.js'
+import { flights as rows } from '../support/flights.js'
 import {
   type DailyDelay,
   delayPerAirport,
@@ -18,7 +19,6 @@ import {
   type Weather,
   withWeather,
 } from './flight-pipelines.js'
-import { flights as rows } from './flights.js'
 
 const [directory = tempDirectory(), count = rows.length] = process.argv.slice(2)
 

@@ -120,7 +120,7 @@ function mismatch(problem: string): Error {
 
 const [connectionString, directory] = process.argv.slice(2)
 if (!connectionString || !directory) {
-  console.error('Usage: node 08-postgres-capture.js <connection string> <log directory>')
+  console.error('Usage: node postgres-capture.js <connection string> <log directory>')
   process.exit(2)
 }
 

@@ -10,8 +10,8 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import { connect } from '@nats-io/transport-node'
 import { json } from 'walrus-wal'
 import { openJetStreamWal } from 'walrus-wal/jetstream'
-import { tempDirectory } from './demo.js'
-import { type Flight, flights } from './flights.js'
+import { tempDirectory } from '../support/demo.js'
+import { type Flight, flights } from '../support/flights.js'
 
 async function freeAddresses(count: number): Promise<string[]> {
   const listeners = Array.from({ length: count }, () => createServer().listen(0, '127.0.0.1'))

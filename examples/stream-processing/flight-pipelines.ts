@@ -1,4 +1,4 @@
-// The pipelines of docs/guides/stream-processing.md. 17-stream-processing.ts runs them.
+// The pipelines of docs/guides/stream-processing.md. flight-delays.ts runs them.
 import { bufferCount, concatMap, concatWith, defer, map, NEVER, scan, switchMap } from 'rxjs'
 import type { Entry, Wal } from 'walrus-wal'
 import { appendTo, observe } from 'walrus-wal/rxjs'

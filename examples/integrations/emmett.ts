@@ -1,7 +1,7 @@
 // Runs the command handlers of Emmett, an event sourcing library, on a log. The adapter is in emmett-store.ts.
 import assert from 'node:assert/strict'
 import { CommandHandler, type Event } from '@event-driven-io/emmett'
-import { tempDirectory } from './demo.js'
+import { tempDirectory } from '../support/demo.js'
 import { openEventStore } from './emmett-store.js'
 
 type SeatReserved = Event<'SeatReserved', { guest: string; at: Date }>

@@ -1,11 +1,11 @@
 // Publishes each line of standard input to an MQTT topic, through a broker outage and restarts.
-// Usage: some-sensor | node 13-mqtt-outbox.js mqtt://localhost readings outbox-directory
+// Usage: some-sensor | node mqtt.js mqtt://localhost readings outbox-directory
 import { createInterface } from 'node:readline'
 import mqtt from 'mqtt'
 import { openMqttOutbox } from './mqtt-outbox.js'
 
 const [broker, topic, directory] = process.argv.slice(2)
-if (directory === undefined) throw new Error('Usage: 13-mqtt-outbox.js BROKER TOPIC DIRECTORY')
+if (directory === undefined) throw new Error('Usage: mqtt.js BROKER TOPIC DIRECTORY')
 
 const client = mqtt.connect(broker!, { protocolVersion: 5, reconnectOnConnackError: true })
 client.on('error', error => console.error('MQTT:', error.message))
