@@ -151,7 +151,7 @@ function storesCompleteDeadLetters(service: Service, consumer: Consumer): void {
 
   consumer.on('letter', (message, { entry, ...source }) => {
     const call = lastCalls.get(message)
-    const entryId = call?.entryId ?? source.entryId.replace(/-\d+$/, `-${message.index}`)
+    const entryId = call?.entryId ?? source.entryId.replace(/^\d+-/, `${message.index}-`)
     const isExpiry = /maxAgeMs/.test(source.error)
     const mayBeUndecodable = policy.unitOf(message).some(other => service.isUndecodable(other, 0))
     const hasRightError = isExpiry
