@@ -171,11 +171,28 @@ describe('onError', () => {
     ])
   })
 
+  it.each([
+    ['a value', 'split' as const],
+    ['the result of a function', () => 'split' as const],
+  ])("halves a chunk and retries a single entry with 'split' as %s", async (_, onError) => {
+    const calls: number[][] = []
+    const fails = (chunk: number[]) => calls.push(chunk) < 5 && chunk.includes(2)
+    await start(await filled(2, { clock: new VirtualClock() }), { onError }, fails).caughtUp()
+    expect(calls).toEqual([[1, 2], [1], [2], [2], [2]])
+  })
+
+  it("applies retry.attempts to an entry that 'split' cannot halve", async () => {
+    const wal = await filled(4, { clock: new VirtualClock() })
+    const { running } = start(wal, { onError: 'split', retry: { attempts: 2 } }, chunk => chunk.includes(3))
+    await expect(running).rejects.toThrow()
+    expect(wal.consumers()).toMatchObject([{ checkpointIndex: 2, failedIndex: 3 }])
+  })
+
   it('can split a chunk and stop at the single batch that fails', async () => {
     const wal = await filled(2)
     await wal.appendBatch(['a', 'b', 'c'])
     await wal.append('d')
-    const onError: RunOptions<string>['onError'] = (_error, _entries, { canSplit }) => (canSplit ? 'skip' : 'stop')
+    const onError: RunOptions<string>['onError'] = (_error, _entries, { canSplit }) => (canSplit ? 'split' : 'stop')
     await expect(start(wal, { onError, wholeBatches: true }, chunk => chunk.includes(4)).running).rejects.toThrow()
     expect(wal.consumers()).toMatchObject([{ checkpointIndex: 2, failedIndex: 3 }])
   })
