@@ -4,10 +4,10 @@ import { divergedError, lossAt, positionAt } from '../core/position.js'
 import type { RepairedConsumer } from '../core/types.js'
 import { readFile, writeAndClose } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
-import { withAhead } from './ahead.js'
 import { foreignCheckpointError } from './checkpoint.js'
 import { listConsumers } from './checkpoint-directory.js'
 import { CheckpointFile, makeDirectory, readCheckpoint } from './checkpoint-file.js'
+import { withHint } from './hint.js'
 
 /** The corrupt log whose checkpoints repairWal() copies. */
 export interface RepairSource {
@@ -41,7 +41,7 @@ function planCheckpoint(name: string, { fs, directory, logId, epochs, lastIndex 
   if (found.kind !== 'ok') return unusable(name, found.kind === 'unusable' ? found.error : undefined)
   if (found.logId !== logId) return unusable(name, foreignCheckpointError(path))
   // The repair may remove entries that the hint lists, so the consumer repeats everything after its checkpoint.
-  const position = withAhead(found.position, undefined)
+  const position = withHint(found.position, undefined)
   const { index: checkpointIndex } = position
   const loss = lossAt(position, epochs)
   if (loss !== undefined)

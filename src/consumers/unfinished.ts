@@ -1,5 +1,5 @@
-/* Turns the hint of a checkpoint back into the unfinished entries of each key. See `Ahead`. */
-import type { Ahead, ReadableLog } from '../core/backend.js'
+/* Turns the hint of a checkpoint back into the unfinished entries of each key. See `Hint`. */
+import type { Hint, ReadableLog } from '../core/backend.js'
 import { isErased } from '../core/erased.js'
 import { isLostBefore } from '../core/position.js'
 import { minimum } from '../util/arrays.js'
@@ -25,12 +25,12 @@ interface Search {
  * Finds what a hint leaves unfinished, with one scan for all keys. Returns undefined if the key of a head cannot be
  * determined, or once `mayContinue` is false. Fails like the cursor of a consumer.
  */
-export async function findUnfinished(ahead: Ahead, search: Search): Promise<Unfinished[] | undefined> {
+export async function findUnfinished(hint: Hint, search: Search): Promise<Unfinished[] | undefined> {
   for (;;) {
     const { firstIndex } = search.log
     try {
-      const removed = await findRemovedHeads(ahead, search.log, firstIndex)
-      return removed && (await scan(ahead, removed, firstIndex, search))
+      const removed = await findRemovedHeads(hint, search.log, firstIndex)
+      return removed && (await scan(hint, removed, firstIndex, search))
     } catch (error) {
       // A full log with 'drop-oldest' deletes the very entries at which the scan starts.
       if (!isLostBefore(error) || search.log.firstIndex === firstIndex) throw error
@@ -40,7 +40,7 @@ export async function findUnfinished(ahead: Ahead, search: Search): Promise<Unfi
 
 /** Handles the heads that were deleted or erased. The tail then tells the key, or shows that no entry is left. */
 async function findRemovedHeads(
-  { heads, tails }: Ahead,
+  { heads, tails }: Hint,
   log: ReadableLog<unknown>,
   firstIndex: number,
 ): Promise<Unfinished[] | undefined> {
@@ -64,7 +64,7 @@ async function findRemovedHeads(
 }
 
 async function scan(
-  { heads, position }: Ahead,
+  { heads, position }: Hint,
   removed: readonly Unfinished[],
   firstIndex: number,
   { log, filters, mayContinue }: Search,

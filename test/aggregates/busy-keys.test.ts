@@ -1,6 +1,6 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { linesOf } from '../../src/aggregates/lines.js'
+import { queuesOf } from '../../src/aggregates/command-queues.js'
 import { internalsOf } from '../../src/core/internals.js'
 import { aggregates, command, json } from '../../src/index.js'
 import { MemoryStorage, openMemoryWal } from '../../src/testing/index.js'
@@ -270,7 +270,7 @@ describe('the line of a busy key', () => {
 
   test('holds up neither other keys nor commands that only read the key', async () => {
     const { wal, totals, read } = await setup()
-    const turn = linesOf(internalsOf(wal)!.log).join(['a'], Infinity)
+    const turn = queuesOf(internalsOf(wal)!.log).join(['a'], Infinity)
     await command(wal, async ({ load, append }) => append('b', 1 + (await load(totals, 'a'))))
     expect(await read('a', 'b')).toEqual([0, 1])
     turn.end()
@@ -278,7 +278,7 @@ describe('the line of a busy key', () => {
 
   test('lets commands that do not load the key run at the same time, once the earlier turns are over', async () => {
     const { wal } = await setup()
-    const turn = linesOf(internalsOf(wal)!.log).join(['a'], Infinity)
+    const turn = queuesOf(internalsOf(wal)!.log).join(['a'], Infinity)
     const mayReturn = deferred<void>()
     let attempts = 0
     const credit = () =>
@@ -299,7 +299,7 @@ describe('the line of a busy key', () => {
 
   test('lets a waiting command abort, and keeps the order of the others', async () => {
     const { wal, settled, take } = await setup()
-    const lines = linesOf(internalsOf(wal)!.log)
+    const lines = queuesOf(internalsOf(wal)!.log)
     const turn = lines.join(['a'], Infinity)
     const controller = new AbortController()
     const outcomes = Promise.all([take('a', 1), take('a', 1, controller.signal), take('a', 1)])

@@ -1,7 +1,7 @@
 // The rules of both transports under overload, on a clock that the tests move.
 import * as promClient from 'prom-client'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import { linesOf } from '../../src/aggregates/lines.js'
+import { queuesOf } from '../../src/aggregates/command-queues.js'
 import { CallRunner } from '../../src/calls/call-runner.js'
 import { encodeCall, unwrapReply } from '../../src/calls/messages.js'
 import { internalsOf } from '../../src/core/internals.js'
@@ -79,7 +79,7 @@ async function setUp({ maxRunningCalls, isOwned = true }: { maxRunningCalls?: nu
   }
 
   const stored = async () => (await wal.replay().toArray()).map(({ data }) => data)
-  const holdKey = () => linesOf(internalsOf(wal)!.log).join(['key'], Infinity)
+  const holdKey = () => queuesOf(internalsOf(wal)!.log).join(['key'], Infinity)
   const update = (id: number) => counts.update('key', () => [id])
   return { wal, storage, clock, logger, runner, started, gate, add, update, call, send, pass, stored, holdKey }
 }

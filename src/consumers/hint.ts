@@ -1,14 +1,14 @@
 /*
- * The hint that a run with independent keys stores with its checkpoint. See `Ahead`.
+ * The hint that a run with independent keys stores with its checkpoint. See `Hint`.
  *
  * The hint only adds entries that are known to be done. Every function here may therefore drop it or make it end
  * earlier, which repeats entries. None may remove a head and keep the end, which would skip the entries of that key.
  */
-import type { Ahead, LogEpoch, Position } from '../core/backend.js'
+import type { Hint, LogEpoch, Position } from '../core/backend.js'
 import { isPosition, positionAt } from '../core/position.js'
 import { either, isCount, listOf, shapeOf } from '../util/shape.js'
 
-const hasAheadShape = /* @__PURE__ */ shapeOf<Ahead>({
+const hasHintShape = /* @__PURE__ */ shapeOf<Hint>({
   position: isPosition,
   heads: /* @__PURE__ */ listOf(isCount, 1),
   tails: /* @__PURE__ */ either(undefined, /* @__PURE__ */ listOf(isCount)),
@@ -16,36 +16,36 @@ const hasAheadShape = /* @__PURE__ */ shapeOf<Ahead>({
 })
 
 /** Returns a hint that was parsed from a store, or undefined if it is not one for a checkpoint at `index`. */
-export function validAhead(value: unknown, index: number): Ahead | undefined {
-  if (!hasAheadShape(value)) return undefined
+export function validHint(value: unknown, index: number): Hint | undefined {
+  if (!hasHintShape(value)) return undefined
 
-  const ahead = value as Ahead
-  const areHeadsInRange = ahead.heads.every(head => head > index && head <= ahead.position.index)
-  const areHeadsDistinct = new Set(ahead.heads).size === ahead.heads.length
+  const hint = value as Hint
+  const areHeadsInRange = hint.heads.every(head => head > index && head <= hint.position.index)
+  const areHeadsDistinct = new Set(hint.heads).size === hint.heads.length
   const isTailInRange = (tail: number, i: number) =>
-    tail === 0 || (tail >= (ahead.heads[i] ?? Infinity) && tail <= ahead.position.index)
-  const areTailsInRange = ahead.tails?.every(isTailInRange) ?? true
-  return areHeadsInRange && areHeadsDistinct && areTailsInRange && ahead.heads.includes(index + 1) ? ahead : undefined
+    tail === 0 || (tail >= (hint.heads[i] ?? Infinity) && tail <= hint.position.index)
+  const areTailsInRange = hint.tails?.every(isTailInRange) ?? true
+  return areHeadsInRange && areHeadsDistinct && areTailsInRange && hint.heads.includes(index + 1) ? hint : undefined
 }
 
 /** Returns `position` with another hint, or without one. */
-export function withAhead({ index, epochCounter, epochId }: Position, ahead: Ahead | undefined): Position {
-  return { index, epochCounter, epochId, ...(ahead && { ahead }) }
+export function withHint({ index, epochCounter, epochId }: Position, hint: Hint | undefined): Position {
+  return { index, epochCounter, epochId, ...(hint && { hint }) }
 }
 
 /**
- * Limits a hint to the entries up to `index` that the log still has as the hint's writer saw them. Returns `ahead`
+ * Limits a hint to the entries up to `index` that the log still has as the hint's writer saw them. Returns `hint`
  * itself if that is all of them, and undefined if no head is left.
  */
-export function aheadUpTo(ahead: Ahead, index: number, epochs: readonly LogEpoch[]): Ahead | undefined {
-  const end = Math.min(index, sharedHistoryEnd(ahead.position, epochs))
-  if (ahead.position.index <= end) return ahead
+export function hintUpTo(hint: Hint, index: number, epochs: readonly LogEpoch[]): Hint | undefined {
+  const end = Math.min(index, sharedHistoryEnd(hint.position, epochs))
+  if (hint.position.index <= end) return hint
 
-  const heads = ahead.heads.filter(head => head <= end)
+  const heads = hint.heads.filter(head => head <= end)
   if (heads.length === 0) return undefined
 
-  const tails = ahead.tails?.filter((_, i) => ahead.heads[i]! <= end).map(tail => (tail <= end ? tail : 0))
-  const retrying = ahead.retrying.filter(head => head <= end)
+  const tails = hint.tails?.filter((_, i) => hint.heads[i]! <= end).map(tail => (tail <= end ? tail : 0))
+  const retrying = hint.retrying.filter(head => head <= end)
   return { position: positionAt(end, epochs), heads, ...(tails && { tails }), retrying }
 }
 
@@ -75,7 +75,7 @@ const MAX_VARINT_BYTES = 8
  * Leaves out what exceeds `maxBytes`: first the tails of the newest heads, then steps. The last head that fits is then
  * read as the index after the position, so the entries from that head on are delivered again.
  */
-export function encodeAhead({ position, heads, tails, retrying }: Ahead, index: number, maxBytes: number): Buffer {
+export function encodeHint({ position, heads, tails, retrying }: Hint, index: number, maxBytes: number): Buffer {
   const bytes = [...Buffer.from(position.epochId, 'hex')]
   putVarint(bytes, position.epochCounter)
 
@@ -96,7 +96,7 @@ export function encodeAhead({ position, heads, tails, retrying }: Ahead, index: 
 }
 
 /** Returns undefined if the bytes are not a hint for a checkpoint at `index`. */
-export function decodeAhead(bytes: Buffer, index: number): Ahead | undefined {
+export function decodeHint(bytes: Buffer, index: number): Hint | undefined {
   const [epochCounter, ...steps] = readVarints(bytes.subarray(EPOCH_ID_BYTES))
   const distances = steps.includes(0) ? steps.splice(steps.indexOf(0)).slice(1) : undefined
   const lastStep = steps.pop()
@@ -116,7 +116,7 @@ export function decodeAhead(bytes: Buffer, index: number): Ahead | undefined {
   const tailAt = (head: number, distance: number) =>
     distance % 2 === 1 ? head + (distance - 1) / 2 : position.index - (distance - 2) / 2
   const tails = distances && heads.map((head, i) => (distances[i] ? tailAt(head, distances[i]) : 0))
-  return validAhead({ position, heads, ...(tails && { tails }), retrying }, index)
+  return validHint({ position, heads, ...(tails && { tails }), retrying }, index)
 }
 
 /** Indexes exceed 32 bits, so this divides instead of shifting. */

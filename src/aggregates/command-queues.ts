@@ -6,39 +6,39 @@ import { type Deferred, deferred } from '../util/waiters.js'
 const TICK_MS = 25
 
 /** The turns that are running or waiting on one key. */
-interface Line {
+interface Queue {
   last: Turn
-  /** Whatever one turn leaves for the next. It is dropped with the line. */
+  /** Whatever one turn leaves for the next. It is dropped with the queue. */
   note: unknown
 }
 
-const linesByLog = /* @__PURE__ */ new WeakMap<object, Lines>()
+const queuesByLog = /* @__PURE__ */ new WeakMap<object, CommandQueues>()
 
-export function linesOf(log: object): Lines {
-  let lines = linesByLog.get(log)
-  if (lines === undefined) {
-    lines = new Lines()
-    linesByLog.set(log, lines)
+export function queuesOf(log: object): CommandQueues {
+  let queues = queuesByLog.get(log)
+  if (queues === undefined) {
+    queues = new CommandQueues()
+    queuesByLog.set(log, queues)
   }
-  return lines
+  return queues
 }
 
 /**
  * Lets the commands that compete for a key take turns, first come first served. If n commands raced instead, they would
  * need n² / 2 attempts, and a slow one would never win.
  *
- * Only progress depends on the lines. They are not locks: the log checks the conditions of every command, so a turn can
+ * Only progress depends on the queues. They are not locks: the log checks the conditions of every command, so a turn can
  * safely expire while its command is still running.
  */
-export class Lines {
-  readonly #lines = new Map<string, Line>()
+export class CommandQueues {
+  readonly #queues = new Map<string, Queue>()
   /** The running turns that have a time limit, and the ticks that each has left. */
   readonly #ticksLeft = new Map<Turn, number>()
   #cancelTimer: (() => void) | undefined
 
-  /** The line of a key, if a turn is running or waiting on it. */
-  get(key: string): Pick<Line, 'note'> | undefined {
-    return this.#lines.get(key)
+  /** The queue of a key, if a turn is running or waiting on it. */
+  get(key: string): Pick<Queue, 'note'> | undefined {
+    return this.#queues.get(key)
   }
 
   /**
@@ -46,11 +46,11 @@ export class Lines {
    * over may still append to `turnKeys`, or a function that always outlasts its turn could never finish.
    */
   wouldJump(key: string, turnKeys: readonly string[] | undefined): boolean {
-    return this.#lines.has(key) && !turnKeys?.includes(key)
+    return this.#queues.has(key) && !turnKeys?.includes(key)
   }
 
   /**
-   * Joins the lines of all `keys` in one step. Any two turns therefore have the same order in every line that they share,
+   * Joins the queues of all `keys` in one step. Any two turns therefore have the same order in every queue that they share,
    * and cannot deadlock. The turn expires `limitMs` after it has started, which may be Infinity.
    */
   join(keys: readonly string[], limitMs: number): Turn {
@@ -58,12 +58,12 @@ export class Lines {
 
     const earlierTurns: Promise<void>[] = []
     for (const key of keys) {
-      const line = this.#lines.get(key)
-      if (line === undefined) {
-        this.#lines.set(key, { last: turn, note: undefined })
+      const queue = this.#queues.get(key)
+      if (queue === undefined) {
+        this.#queues.set(key, { last: turn, note: undefined })
       } else {
-        earlierTurns.push(line.last.left())
-        line.last = turn
+        earlierTurns.push(queue.last.left())
+        queue.last = turn
       }
     }
 
@@ -81,10 +81,10 @@ export class Lines {
   #leave(turn: Turn): void {
     this.#ticksLeft.delete(turn)
     for (const key of turn.keys) {
-      if (this.#lines.get(key)!.last === turn) this.#lines.delete(key)
+      if (this.#queues.get(key)!.last === turn) this.#queues.delete(key)
     }
 
-    if (this.#lines.size === 0) {
+    if (this.#queues.size === 0) {
       this.#cancelTimer?.()
       this.#cancelTimer = undefined
     }
@@ -105,7 +105,7 @@ export class Lines {
   }
 }
 
-/** A place in the lines of one or more keys. It waits for the earlier turns, runs, and then leaves its lines. */
+/** A place in the queues of one or more keys. It waits for the earlier turns, runs, and then leaves its queues. */
 export class Turn {
   readonly keys: readonly string[]
   readonly #onLeave: () => void
@@ -134,13 +134,13 @@ export class Turn {
     if (this.#started === undefined) this.#leave()
   }
 
-  /** For Lines. Resolves when the next turn may start. */
+  /** For CommandQueues. Resolves when the next turn may start. */
   left(): Promise<void> {
     this.#left ??= deferred()
     return this.#left.promise
   }
 
-  /** For Lines. */
+  /** For CommandQueues. */
   startAfter(earlierTurns: Promise<void>[], onStart: (() => void) | undefined): void {
     if (earlierTurns.length === 0) {
       onStart?.()
