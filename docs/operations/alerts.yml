@@ -42,6 +42,16 @@ groups:
         annotations:
           summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} gets no call through'
           runbook: 'docs/operations/runbook.md#a-consumer-has-stopped'
+      # A consumer that gives up its entries neither lags nor stalls. The count covers a day, so that it also adds up on a
+      # quiet log. The alert resolves half an hour after the last one.
+      - alert: WalrusConsumerGivingUp
+        expr: 'increase(walrus_consumer_given_up_entries_total[1d]) > 5 and increase(walrus_consumer_given_up_entries_total[30m]) > 0'
+        for: 0m
+        labels:
+          severity: ticket
+        annotations:
+          summary: 'Consumer {{ $labels.consumer }} of {{ $labels.log }} keeps skipping or dead-lettering entries'
+          runbook: 'docs/operations/runbook.md#a-consumer-gives-up-entries'
       - alert: WalrusConsumerLagGrows
         expr: 'deriv(walrus_consumer_lag_entries[15m]) > 0 and walrus_consumer_lag_entries > 10000'
         for: 30m

@@ -13,6 +13,8 @@ afterAll(() => rmSync(directory, { recursive: true }))
 
 // One sample per minute, in promtool's notation: a healthy hour, an unhealthy hour, and another healthy hour.
 const incident = (value: number) => `0+0x59 ${value}+0x59 0+0x59`
+/** A counter that grows by one every three minutes of the unhealthy hour. */
+const SPARSE = `0+0x59 ${Array.from({ length: 20 }, (_, i) => `${i + 1}+0x2`).join(' ')} 20+0x59`
 const CASES: [alert: string, series: Record<string, string>][] = [
   ['WalrusPaused', { 'walrus_status{status="paused"}': incident(1) }],
   ['WalrusFailed', { 'walrus_status{status="failed"}': incident(1) }],
@@ -21,6 +23,14 @@ const CASES: [alert: string, series: Record<string, string>][] = [
   ['WalrusConsumerStopped', { 'walrus_consumer_state{state="stopped"}': incident(1) }],
   ['WalrusKeysRetrying', { walrus_consumer_retrying_keys: incident(3) }],
   ['WalrusConsumerStalled', { walrus_consumer_stalled_seconds: incident(90) }],
+  // A sink rejects every entry of a quiet log. The stall ends a minute after each one.
+  [
+    'WalrusConsumerGivingUp',
+    {
+      walrus_consumer_given_up_entries_total: SPARSE,
+      walrus_consumer_stalled_seconds: `0+0x59 ${'90 0 0 '.repeat(20)}0+0x59`,
+    },
+  ],
   ['WalrusConsumerLagGrows', { walrus_consumer_lag_entries: '20000+0x59 20000+100x59 26000-100x59' }],
   [
     'WalrusSlowSync',
@@ -61,6 +71,15 @@ it.each(CASES)('%s fires alone during the incident and resolves afterward', (ale
     input_series: Object.entries(input).map(([series, values]) => ({ series, values })),
     promql_expr_test: [firing(55, []), firing(115, [alert]), firing(175, [])],
   }
+  promtool('test', { rule_files: [RULES], tests: [test] })
+})
+
+it.each([
+  ['one bad entry', '0+0x479 1+0x59', []],
+  ['one entry every hour', Array.from({ length: 9 }, (_, i) => `${i}+0x59`).join(' '), ['WalrusConsumerGivingUp']],
+])('WalrusConsumerGivingUp after %s', (_, values, alerts) => {
+  const input_series = [{ series: 'walrus_consumer_given_up_entries_total', values }]
+  const test = { interval: '1m', input_series, promql_expr_test: [firing(490, alerts)] }
   promtool('test', { rule_files: [RULES], tests: [test] })
 })
 

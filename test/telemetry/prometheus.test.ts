@@ -68,6 +68,27 @@ describe('walrus-wal/prometheus', () => {
     await b.close()
   })
 
+  it('counts the skips and dead letters of a consumer from 0, across its runs', async () => {
+    const register = new promClient.Registry()
+    const wal = await openLog(directory)
+    exportTo(wal, register, promClient)
+    const consumer = wal.consumer('uplink')
+    const series = `walrus_consumer_given_up_entries_total{${labelOf(wal)},consumer="uplink"}`
+    const counts = [(await scrape(register)).get(series)]
+
+    for (const policy of [{ onError: 'skip' as const }, { deadLetter: async () => {} }]) {
+      await wal.appendBatch(['bad', 'good', 'bad'])
+      const running = consumer.run(entries => {
+        if (entries.some(({ data }) => data === 'bad')) throw new Error('rejected')
+      }, policy)
+      await consumer.waitForProcessed(wal.lastIndex)
+      await Promise.all([consumer.drain(), running])
+      counts.push((await scrape(register)).get(series))
+    }
+    expect(counts).toEqual([0, 2, 4])
+    await wal.close()
+  })
+
   it('shares a registry with another copy of the package', async () => {
     const register = new promClient.Registry()
     vi.resetModules()

@@ -12,7 +12,7 @@ export interface MetricSink {
 /** Updates histograms and counters from the log's events. Returns a function that unsubscribes. */
 export function recordEvents(wal: WalReader<unknown>, { observe, count }: MetricSink): () => void {
   checkArgument('exportTo()', 'wal', wal, rules.localLog)
-  for (const { name, kind } of METRICS) if (kind === 'counter') count(name, 0)
+  for (const { name, kind, isSampled } of METRICS) if (kind === 'counter' && !isSampled) count(name, 0)
   const onCommit = ({ firstIndex, lastIndex, bytes, durationMs }: WalEvents['commit'][0]) => {
     const entries = lastIndex - firstIndex + 1
     observe('walrus_commit_entries', entries)

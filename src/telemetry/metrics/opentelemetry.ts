@@ -1,4 +1,4 @@
-import type { BatchObservableCallback, Counter, Histogram, Meter, ObservableGauge } from '@opentelemetry/api'
+import type { BatchObservableCallback, Counter, Histogram, Meter, Observable } from '@opentelemetry/api'
 import type { WalReader } from '../../core/types.js'
 import { recordEvents } from './events.js'
 import { type GaugeSample, readGauges } from './gauges.js'
@@ -18,12 +18,13 @@ export function exportTo(wal: WalReader<unknown>, meter: Meter): () => void {
   const log = wal.directory
   const histograms = new Map<MetricName, Histogram>()
   const counters = new Map<MetricName, Counter>()
-  const gauges = new Map<MetricName, ObservableGauge>()
-  for (const { name, kind, help: description, buckets = [] } of METRICS) {
+  const sampled = new Map<MetricName, Observable>()
+  for (const { name, kind, isSampled, help: description, buckets = [] } of METRICS) {
     const advice = { explicitBucketBoundaries: [...buckets] }
     if (kind === 'histogram') histograms.set(name, meter.createHistogram(name, { description, advice }))
-    else if (kind === 'counter') counters.set(name, meter.createCounter(name, { description }))
-    else gauges.set(name, meter.createObservableGauge(name, { description }))
+    else if (!isSampled) counters.set(name, meter.createCounter(name, { description }))
+    else if (kind === 'counter') sampled.set(name, meter.createObservableCounter(name, { description }))
+    else sampled.set(name, meter.createObservableGauge(name, { description }))
   }
   let isStopped = false
   let previous: GaugeSample[] = []
@@ -33,11 +34,11 @@ export function exportTo(wal: WalReader<unknown>, meter: Meter): () => void {
     // export would never resolve. Record a final 0. Current samples come last and replace it.
     const cleared = previous.filter(({ name }) => CONDITION.test(name)).map(sample => ({ ...sample, value: 0 }))
     for (const { name, value, labels } of [...cleared, ...current])
-      result.observe(gauges.get(name)!, value, { log, ...labels })
+      result.observe(sampled.get(name)!, value, { log, ...labels })
     previous = current
     if (isStopped) meter.removeBatchObservableCallback(collect, all)
   }
-  const all = [...gauges.values()]
+  const all = [...sampled.values()]
   meter.addBatchObservableCallback(collect, all)
   const stop = recordEvents(wal, {
     observe: (name, value) => histograms.get(name)!.record(value, { log }),

@@ -19,6 +19,7 @@ interface Histogram {
 interface Counter {
   remove(labels: Labels): void
   inc(labels: Labels, value?: number): void
+  reset(): void
 }
 interface Gauge {
   set(labels: Labels, value: number): void
@@ -28,7 +29,7 @@ interface Gauge {
 /** The subset of the prom-client module that the exporter uses. */
 export interface PrometheusClient {
   Histogram: new (options: MetricOptions & { buckets: number[] }) => Histogram
-  Counter: new (options: MetricOptions) => Counter
+  Counter: new (options: MetricOptions & { collect?: () => void }) => Counter
   Gauge: new (options: MetricOptions & { collect?: () => void }) => Gauge
 }
 
@@ -70,8 +71,8 @@ export function exportTo(wal: WalReader<unknown>, registry: PrometheusRegistry, 
     exporter.logs.delete(wal)
     // After a reopen, the new instance continues the same series.
     if ([...exporter.logs].some(other => other.directory === log)) return
-    for (const { name, kind } of METRICS)
-      if (kind !== 'gauge') (metrics.get(name) as Histogram | Counter | undefined)?.remove({ log })
+    for (const { name, isSampled } of METRICS)
+      if (!isSampled) (metrics.get(name) as Histogram | Counter | undefined)?.remove({ log })
   }
 }
 
@@ -97,20 +98,27 @@ function newExporter(register: PrometheusRegistry, client: PrometheusClient): Ex
 }
 
 function newMetric(
-  { name, kind, help, labels = [], buckets = [] }: MetricDefinition,
+  { name, kind, help, isSampled, labels = [], buckets = [] }: MetricDefinition,
   { Histogram, Counter, Gauge }: PrometheusClient,
   collectNow: () => void,
 ): Histogram | Counter | Gauge {
   const options = { name, help, labelNames: ['log', ...labels], registers: [] }
   if (kind === 'histogram') return new Histogram({ ...options, buckets: [...buckets] })
-  return kind === 'counter' ? new Counter(options) : new Gauge({ ...options, collect: collectNow })
+  if (!isSampled) return new Counter(options)
+  const sampled = { ...options, collect: collectNow }
+  return kind === 'counter' ? new Counter(sampled) : new Gauge(sampled)
 }
 
-/** Resets the gauge first, so that the series of deleted consumers disappear. */
+/** Resets the metric first, so that the series of deleted consumers disappear. */
 function collect(name: MetricName, { metrics, logs }: Exporter): void {
-  const gauge = metrics.get(name) as Gauge
-  gauge.reset()
-  for (const wal of logs)
-    for (const sample of readGauges(wal))
-      if (sample.name === name) gauge.set({ log: wal.directory, ...sample.labels }, sample.value)
+  const metric = metrics.get(name) as Gauge | Counter
+  metric.reset()
+  for (const wal of logs) {
+    for (const sample of readGauges(wal)) {
+      if (sample.name !== name) continue
+      const labels = { log: wal.directory, ...sample.labels }
+      if ('set' in metric) metric.set(labels, sample.value)
+      else metric.inc(labels, sample.value)
+    }
+  }
 }
