@@ -1,5 +1,6 @@
 /**
  * A log replicated by NATS JetStream.
+ * @experimental
  * @module walrus-wal/jetstream
  */
 
