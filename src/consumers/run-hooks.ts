@@ -17,6 +17,8 @@ export interface RunHooks {
   readonly wrapJson?: ((text: string) => unknown) | undefined
   /** Awaited before each write of the checkpoint, also after the run. It lets `deadLetter` sync many entries at once. */
   readonly beforeCheckpoint?: (() => Promise<void>) | undefined
+  /** Limits the entries of the first call. The limit then grows as it does after a split. */
+  readonly firstChunkSize?: number | undefined
 }
 
 export function hooksOf<T>(options: RunOptions<T>): RunHooks {

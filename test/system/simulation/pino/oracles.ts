@@ -260,10 +260,11 @@ export class Oracles {
     this.#checkRemaining(exited, own, tookMs >= timeoutMs + COUNT_MS - 1)
   }
 
-  /** A process that has been alone in a healthy world, and had time to spare, has tried every refused line. */
+  /** A process that has been alone in a healthy world, and had time to spare, has tried every refused line, unless one was refused during its exit. */
   #checkPassAtStart(exited: Process): void {
     const wasAlone = this.#processes.every(other => other === exited || other.endingAt < exited.startedAt - 9 * SECOND)
     if (!wasAlone || this.healsAt > exited.startedAt) return
+    if (this.#lines.some(({ refusals }) => refusals.length > 1 && refusals.at(-1)!.at >= exited.endingAt)) return
     const untried = this.owed().find(line => line.answeredAt < exited.startedAt)
     if (untried !== undefined) this.#run.alarm('liveness:exit-before-pass', `line ${untried.id}`)
   }
