@@ -1,4 +1,5 @@
 import { bisect } from '../util/arrays.js'
+import { LruMap } from '../util/lru-map.js'
 import type { Frame } from './frame.js'
 
 type FrameLocation = Pick<Frame, 'seq' | 'firstIndex' | 'lastIndex'>
@@ -8,8 +9,8 @@ const MAX_EVICTED_LOCATIONS = 4096
 /** An LRU cache of live frames. Keeps the locations of some evicted frames as a sparse index. */
 export class FrameCache {
   readonly #maxBytes: number
-  /** By sequence, least recently used first. */
-  readonly #frames = new Map<number, Frame>()
+  /** By sequence. */
+  readonly #frames = new LruMap<number, Frame>()
   #bytes = 0
   /** Sorted by index. */
   #locations: FrameLocation[] = []
@@ -19,24 +20,21 @@ export class FrameCache {
   }
 
   add(frame: Frame): void {
-    this.#bytes += frame.retainedBytes - (this.#frames.get(frame.seq)?.retainedBytes ?? 0)
-    this.#frames.delete(frame.seq)
+    this.#bytes += frame.retainedBytes - (this.#frames.peek(frame.seq)?.retainedBytes ?? 0)
     this.#frames.set(frame.seq, frame)
     this.#addLocation(frame)
-    for (const [seq, oldest] of this.#frames) {
-      if (this.#bytes <= this.#maxBytes || this.#frames.size === 1) break
-      this.#frames.delete(seq)
-      this.#bytes -= oldest.retainedBytes
+    while (this.#bytes > this.#maxBytes && this.#frames.size > 1) {
+      const oldest = this.#frames.oldestKey!
+      this.#bytes -= this.#frames.peek(oldest)!.retainedBytes
+      this.#frames.delete(oldest)
     }
   }
 
   get(index: number): Frame | undefined {
     const location = this.#locations[this.#findSlot(index)]
-    const frame = location && this.#frames.get(location.seq)
+    const frame = location && this.#frames.peek(location.seq)
     if (frame === undefined || index > frame.lastIndex) return undefined
-    this.#frames.delete(frame.seq)
-    this.#frames.set(frame.seq, frame)
-    return frame
+    return this.#frames.get(frame.seq)
   }
 
   /** The last known frame that starts at or before `index`, and the first that starts after it. */
@@ -56,7 +54,7 @@ export class FrameCache {
     if (this.#locations[slot]?.seq === seq) return
     this.#locations.splice(slot + 1, 0, { seq, firstIndex, lastIndex })
     if (this.#locations.length > this.#frames.size + MAX_EVICTED_LOCATIONS)
-      this.#locations = this.#locations.filter((location, i) => i % 2 === 0 || this.#frames.has(location.seq))
+      this.#locations = this.#locations.filter(({ seq }, i) => i % 2 === 0 || this.#frames.peek(seq) !== undefined)
   }
 
   /** The slot of the last location that starts at or before `index`, or -1. */
