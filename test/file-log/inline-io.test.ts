@@ -1,9 +1,13 @@
-import { describe, expect, it } from 'vitest'
-import type { File } from '../../src/file-system/types.js'
+import { renameSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { nodeFileSystem } from '../../src/file-system/node.js'
+import type { File, FileSystem } from '../../src/file-system/types.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { nextTurn } from '../../src/util/timers.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { CountingFileSystem } from '../system/guard/counting-file-system.js'
 
 const track = closeAfterEach(() => undefined)
@@ -121,5 +125,71 @@ describe('inline writes', () => {
     const { wal, disk } = await setUp()
     disk.error = Object.assign(new Error('EIO'), { code: 'EIO', errno: -5 })
     await expect(wal.append('lost')).rejects.toMatchObject({ code: 'WAL_FAILED' })
+  })
+})
+
+describe('an inline ownership check', () => {
+  /** A log on the real disk. `checks` records where each check ran. */
+  async function openChecked({ isLocal = true, inlineIo = true } = {}) {
+    const clock = new ManualClock()
+    const disk = { latencyMs: 0 }
+    const checks: string[] = []
+    const fileSystem: FileSystem = {
+      ...nodeFileSystem,
+      isLocal: async () => isLocal,
+      identify(paths) {
+        checks.push('pool')
+        return nodeFileSystem.identify!(paths)
+      },
+      identifySync(paths) {
+        checks.push('inline')
+        clock.block(disk.latencyMs)
+        return nodeFileSystem.identifySync!(paths)
+      },
+    }
+    const directory = tempDirectory('inline-io')
+    onTestFinished(() => rmSync(directory, { recursive: true }))
+    const wal = track(await openLog(directory, { fileSystem, clock, inlineIo }))
+    await wal.append('first')
+    clock.block(1000)
+    checks.length = 0
+    return { wal, clock, disk, checks }
+  }
+
+  it.each([
+    [{}, 'inline'],
+    [{ isLocal: false }, 'pool'],
+    [{ inlineIo: false }, 'pool'],
+  ])('needs inlineIo and a local file system: %j', async (options, expected) => {
+    const { wal, checks } = await openChecked(options)
+    await wal.append('occasional')
+    expect(checks).toEqual([expected])
+  })
+
+  it('falls back to the thread pool after one slow call, and is tried again later', async () => {
+    const { wal, clock, disk, checks } = await openChecked()
+    disk.latencyMs = 30
+    await wal.sync()
+    await wal.sync()
+    clock.block(10_000)
+    await wal.sync()
+    expect(checks).toEqual(['inline', 'pool', 'inline'])
+  })
+
+  it('lets the event loop run in a loop of sync()', async () => {
+    const { wal, checks } = await openChecked()
+    for (let i = 0; i < 10; i++) {
+      const order: string[] = []
+      await Promise.all([nextTurn().then(() => order.push('event loop')), wal.sync().then(() => order.push('sync'))])
+      expect(order).toEqual(['event loop', 'sync'])
+    }
+    expect(new Set(checks)).toEqual(new Set(['inline']))
+  })
+
+  it('rejects an append after a file was moved away', async () => {
+    const { wal, checks } = await openChecked()
+    renameSync(join(wal.directory, 'manifest'), join(wal.directory, 'moved'))
+    await expect(wal.append('lost')).rejects.toMatchObject({ code: 'WAL_FAILED' })
+    expect(checks).toEqual(['inline'])
   })
 })
