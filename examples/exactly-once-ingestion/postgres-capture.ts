@@ -89,11 +89,11 @@ async function inspectServer(connectionString: string) {
   try {
     const slots = await client.query(`SELECT * FROM pg_replication_slots WHERE slot_name = '${SLOT}'`)
     const slot = slots.rows[0]
-    if (!slot) throw new Error(`Replication slot "${SLOT}" does not exist. See examples/README.md.`)
+    if (!slot) throw new Error(`Replication slot "${SLOT}" does not exist. See postgres-capture.md.`)
     if (slot.active) throw new Error(`Replication slot "${SLOT}" is in use by server process ${slot.active_pid}.`)
 
     const { rowCount } = await client.query(`SELECT FROM pg_publication WHERE pubname = '${PUBLICATION}'`)
-    if (!rowCount) throw new Error(`Publication "${PUBLICATION}" does not exist. See examples/README.md.`)
+    if (!rowCount) throw new Error(`Publication "${PUBLICATION}" does not exist. See postgres-capture.md.`)
 
     const { id, systemid, timeline, endLsn } = await identify(client)
     const forks = new Map<string, bigint>()
@@ -114,7 +114,7 @@ async function inspectServer(connectionString: string) {
 
 function mismatch(problem: string): Error {
   return new Error(
-    `The log does not match the database: ${problem}. See "When the capture refuses" in examples/README.md.`,
+    `The log does not match the database: ${problem}. See "When the capture refuses" in postgres-capture.md.`,
   )
 }
 

@@ -1,7 +1,5 @@
 // Runs the command handlers of Emmett, an event sourcing library, on a log. The adapter is in emmett-store.ts.
-import assert from 'node:assert/strict'
 import { CommandHandler, type Event } from '@event-driven-io/emmett'
-import { tempDirectory } from '../support/demo.js'
 import { openEventStore } from './emmett-store.js'
 
 type SeatReserved = Event<'SeatReserved', { guest: string; at: Date }>
@@ -15,24 +13,16 @@ const guestList = {
 const handle = CommandHandler<string[], SeatReserved>({ ...guestList, retry: { onVersionConflict: SEATS } })
 
 function reserve(guest: string, guests: string[]): SeatReserved[] {
-  if (guests.length >= SEATS) return []
+  if (guests.length >= SEATS || guests.includes(guest)) return []
   return [{ type: 'SeatReserved', data: { guest, at: new Date() } }]
 }
 
-const directory = tempDirectory()
-const store = await openEventStore(directory)
+const store = await openEventStore('data/reservations')
 const requests = ['ada', 'bob', 'eve', 'joe', 'kim', 'max']
-const commands = requests.map(guest => handle(store, 'table-1', guests => reserve(guest, guests)))
-const results = await Promise.all(commands)
-await store.close()
-
+const results = await Promise.all(requests.map(guest => handle(store, 'table-1', guests => reserve(guest, guests))))
 const confirmed = results.flatMap(result => result.newEvents).map(event => event.data.guest)
-assert.equal(confirmed.length, SEATS)
-console.log(`${requests.length} guests competed for ${SEATS} seats. Confirmed: ${confirmed.join(', ')}.`)
+console.log(`Confirmed now: ${confirmed.join(', ') || 'nobody'}`)
 
-const reopened = await openEventStore(directory)
-const { state, currentStreamVersion } = await reopened.aggregateStream<string[], SeatReserved>('table-1', guestList)
-await reopened.close()
-
-assert.deepEqual(state.toSorted(), confirmed)
-console.log(`After reopening, the stream is at version ${currentStreamVersion} and lists the same guests.`)
+const { state } = await store.aggregateStream<string[], SeatReserved>('table-1', guestList)
+console.log(`At the table: ${state.toSorted().join(', ')}`)
+await store.close()

@@ -2,6 +2,10 @@
 //
 // It is not an MQTT.js `Store`. A store is keyed by the 16-bit packet id, and the client keeps whatever is published
 // during a resend, or beyond 65,535 messages, in memory only.
+//
+// A broker can still drop what it has acknowledged. Mosquitto queues 1,000 messages for each subscriber and silently drops
+// the rest, which the backlog of an outage easily exceeds. Raise `max_queued_messages` above the largest backlog, and give
+// subscribers persistent sessions.
 import { join } from 'node:path'
 import type { MqttClient } from 'mqtt'
 import { type Entry, type HandlerContext, openWal } from 'walrus-wal'

@@ -29,8 +29,8 @@ const eventually = (check: () => unknown) => vi.waitFor(check, { timeout: 100_00
 const scripts = { 'node:http': '', Fastify: '' }
 beforeAll(async () => {
   requireTools('pm2')
-  const directory = join(await compileExamples('service'), 'event-sourced-service')
-  scripts['node:http'] = join(directory, `${NAME}.js`)
+  scripts['node:http'] = join(await compileExamples('service'), 'event-sourced-service/service.js')
+  const directory = dirname(scripts['node:http'])
   scripts.Fastify = join(directory, `${NAME}-fastify.js`)
   const read = (name: string) => readFileSync(join(directory, `${name}.js`), 'utf8')
   writeFileSync(scripts.Fastify, read(NAME).replace('seats-server.js', 'seats-fastify.js'))

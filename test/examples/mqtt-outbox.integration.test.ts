@@ -21,7 +21,7 @@ beforeAll(async () => {
   example = join(await compileExamples('mqtt-outbox'), 'integrations/mqtt.js')
 })
 
-/** The broker saves the subscriber's session when it stops, and queues without limit, as the examples' README advises. */
+/** The broker saves the subscriber's session when it stops, and queues without limit, as the example advises. */
 async function startBroker(directory: string, port: number) {
   const settings = [`listener ${port} 127.0.0.1`, 'allow_anonymous true', 'user root', 'log_dest none']
   const storage = ['persistence true', `persistence_location ${directory}/`, 'max_queued_messages 0']

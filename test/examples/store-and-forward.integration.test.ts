@@ -4,12 +4,13 @@ import { readdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { json } from 'node:stream/consumers'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
-import { serve } from '../../examples/support/demo.js'
 import { verifyWal } from '../../src/admin/index.js'
 import { json as jsonEncoding, openWal } from '../../src/index.js'
+import { serve } from '../helpers/http-server.js'
 import { requireRoot } from '../helpers/machine.js'
 import { Mount } from '../system/kernel/fixtures.js'
 import { compileExamples } from './compile.js'
+import { type Message, writeSensorProgram } from './sensor.js'
 
 requireRoot('mount')
 
@@ -19,11 +20,9 @@ const DISK_BYTES = 4 << 20
 /** About 13 MiB on disk. */
 const COUNT = 30_000
 
-type Message = { readings: { number: number }[] } | { lost: { firstIndex: number; lastIndex: number } }
-
 let example: string
 beforeAll(async () => {
-  example = join(await compileExamples('store-and-forward'), 'store-and-forward/sensor-buffer.js')
+  example = writeSensorProgram(await compileExamples('store-and-forward'))
 })
 
 /** Allocated bytes. Reads the newest files first, so that a segment and the one that replaced it never both count. */
@@ -49,7 +48,7 @@ async function setUp(whenFull: string) {
     const message = (await json(request).catch(() => undefined)) as Message | undefined
     if (message === undefined || state.next > state.acceptsUpTo) return void response.writeHead(503).end()
     if ('lost' in message) state.lost += receive(message.lost.firstIndex, message.lost.lastIndex)
-    else for (const { number } of message.readings) receive(number, number)
+    else for (const { data } of message.readings) receive(data.number, data.number)
     response.writeHead(204).end()
   })
   const sampler = setInterval(() => {
@@ -58,9 +57,8 @@ async function setUp(whenFull: string) {
   let child: ChildProcess
   let exited: Promise<unknown[]>
   const start = (count: number) => {
-    const env = { ...process.env, KILL_AFTER_REPORTS: 'Infinity' }
     state.events = []
-    child = fork(example, [directory, sink.url, whenFull, `${count}`], { env, execArgv: [] })
+    child = fork(example, [directory, sink.url, whenFull, `${count}`], { execArgv: [] })
     child.on('message', event => state.events.push(String(event)))
     exited = once(child, 'close')
     return exited

@@ -2,7 +2,7 @@ import type { IncomingHttpHeaders, ServerResponse } from 'node:http'
 import { buffer } from 'node:stream/consumers'
 import { gunzipSync } from 'node:zlib'
 import { onTestFinished } from 'vitest'
-import { serve } from '../../examples/support/demo.js'
+import { serve } from '../helpers/http-server.js'
 
 export interface Received {
   url: string

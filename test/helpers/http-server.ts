@@ -1,0 +1,13 @@
+import { once } from 'node:events'
+import { createServer, type RequestListener } from 'node:http'
+import type { AddressInfo } from 'node:net'
+
+/** Starts an HTTP server on a free loopback port. */
+export async function serve(listener: RequestListener): Promise<{ url: string } & Disposable> {
+  const server = createServer(listener).listen(0, '127.0.0.1')
+  await once(server, 'listening')
+  return {
+    url: `http://127.0.0.1:${(server.address() as AddressInfo).port}/`,
+    [Symbol.dispose]: () => server.close().closeAllConnections(),
+  }
+}
