@@ -1,0 +1,142 @@
+import { logClosed, reasonOf, WalError } from '../core/errors.js'
+import { type AttachedStateStore, attachedStateStores, internalsOf } from '../core/internals.js'
+import type { HealthReport, ReadableWal } from '../core/types.js'
+import { health } from '../telemetry/health.js'
+import { onAbort } from '../util/abort.js'
+import { type Changelog, changedByOthers } from './changelog.js'
+import type { Output } from './output.js'
+import type { StoreLog } from './store-log.js'
+
+/** Claims the logs of a store and watches them. It knows whether the store has failed, and reports that to health(). */
+export class Supervisor implements AttachedStateStore {
+  readonly #changelog: Changelog
+  readonly #logs: readonly StoreLog[]
+  readonly #inputs = new Set<ReadableWal<unknown>>()
+  readonly #cleanups: (() => void)[] = []
+  readonly #failed = new AbortController()
+  #isServing = false
+
+  /** Throws WAL_LOCKED if another store writes to one of the logs. */
+  constructor(changelog: Changelog, output: Output | undefined) {
+    this.#changelog = changelog
+    this.#logs = output === undefined ? [changelog] : [changelog, output]
+    for (const { wal } of this.#logs) assertUnclaimed(wal)
+
+    for (const { wal, log } of this.#logs) {
+      attachedStateStores(wal).add(this)
+      // Another process can now take the log over, so even reads would be stale.
+      this.#cleanups.push(log.onEnd(error => this.fail(error ?? closedFirst(log.name))))
+    }
+    this.#cleanups.push(changelog.log.onTailTruncation(() => this.fail(changedByOthers(changelog.log.name))))
+    this.onFull(() => {
+      for (const log of this.#logs) log.checkSpace()
+    })
+  }
+
+  /** Also recognizes a follower or a shared log on the same files. */
+  writesTo(other: ReadableWal<unknown>): boolean {
+    return this.#logs.some(({ wal }) => wal.directory === other.directory && idOf(wal) === idOf(other))
+  }
+
+  /** A store serves from the end of its recovery until close() is called. */
+  setServing(isServing: boolean): void {
+    this.#isServing = isServing
+    for (const log of this.#logs) log.setWaitsForSpace(isServing)
+  }
+
+  /** Lets another store use the logs. */
+  release(): void {
+    for (const cleanup of this.#cleanups) cleanup()
+    for (const wal of this.#attachedLogs) attachedStateStores(wal).delete(this)
+  }
+
+  // ---- space
+
+  assertSpace(): void {
+    for (const { spaceError } of this.#logs) if (spaceError !== undefined) throw spaceError
+  }
+
+  onFull(listener: (error: WalError) => void): void {
+    const onPause = ({ error }: { error: WalError }) => listener(error)
+    for (const { wal } of this.#logs) {
+      wal.on('pause', onPause)
+      this.#cleanups.push(() => wal.off('pause', onPause))
+    }
+  }
+
+  // ---- failure
+
+  /** Set once the logs may differ from the state in memory. */
+  get failure(): { readonly error: unknown } | undefined {
+    const { signal } = this.#failed
+    return signal.aborted ? { error: signal.reason } : undefined
+  }
+
+  assertWorking(): void {
+    this.#failed.signal.throwIfAborted()
+  }
+
+  /** Returns a function that unsubscribes. */
+  onFailure(listener: () => void): () => void {
+    return onAbort(this.#failed.signal, listener)
+  }
+
+  /** Returns the first failure, which explains the later ones. */
+  fail(error: unknown): unknown {
+    if (this.failure !== undefined) return this.failure.error
+    this.#failed.abort(error)
+    for (const log of this.#logs) log.interrupt(error)
+
+    // A log reports its own failure, and closing one is no fault.
+    const hasLogEnded = this.#logs.some(({ log }) => log.status !== 'open' && log.status !== 'paused')
+    const { wal } = this.#changelog
+    if (this.#isServing && !hasLogEnded)
+      internalsOf(wal)!.logger?.error({ log: wal.directory, error }, 'state store failed')
+    return error
+  }
+
+  // ---- health
+
+  /** Makes the health of the store and that of an input depend on each other, until one of them is closed. */
+  attachInput(input: ReadableWal<unknown>): void {
+    for (const known of this.#inputs) if (known.status === 'closed') this.#inputs.delete(known)
+    this.#inputs.add(input)
+    attachedStateStores(input).add(this)
+  }
+
+  problems(): string[] {
+    if (this.failure === undefined) return []
+    const reason = reasonOf(this.failure.error)
+    return [`The state store in ${this.#changelog.log.name} has failed, and must be closed and reopened: ${reason}.`]
+  }
+
+  health(): HealthReport {
+    if (!this.#isServing) return { ok: false, status: 'closed', reasons: ['The state store is closed.'] }
+    if (this.failure !== undefined) return { ok: false, status: 'failed', reasons: this.problems() }
+
+    const reasons = this.#attachedLogs
+      .filter(({ status }) => status !== 'closed')
+      .flatMap(wal => health(wal).reasons.map(reason => `${wal.directory}: ${reason}`))
+    const isPaused = this.#logs.some(({ log }) => log.status === 'paused')
+    return { ok: reasons.length === 0, status: isPaused ? 'paused' : 'open', reasons }
+  }
+
+  get #attachedLogs(): ReadableWal<unknown>[] {
+    return [...this.#logs.map(({ wal }) => wal), ...this.#inputs]
+  }
+}
+
+function idOf(wal: object): string {
+  return internalsOf(wal)!.consumers.history.logId
+}
+
+/** A log has one writer, so every store that could write to it is attached to this object. */
+function assertUnclaimed(wal: ReadableWal<unknown>): void {
+  if (![...attachedStateStores(wal)].some(store => store.writesTo(wal))) return
+  const message = `Another state store writes to ${wal.directory}. Close it first, or give each store its own changelog and output.`
+  throw new WalError('WAL_LOCKED', message)
+}
+
+function closedFirst(logName: string): WalError {
+  return logClosed(logName, 'Close a state store before its logs.')
+}
