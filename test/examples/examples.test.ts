@@ -20,7 +20,7 @@ const sourceOf = (name: string) => readProjectFile(`examples/${name}.ts`)
 /** The programs that need no server, and what each prints on its second run. Their comments give the first run's output. */
 const STANDALONE: Record<string, RegExp> = {
   '1-pipe-and-tail': /^1 tea\n2 milk\n3 honey\n4 tea\n5 milk\n6 honey\n$/,
-  '2-replay': /^From index 5:\n5 kitchen 21\n6 cellar 12\n.*\n5 21\n4 18\n2 21\n1 18\n/,
+  '2-replay': /^From index 5:\n5 kitchen 21\n6 cellar 12\n.*\n5 21\n4 18\n2 21\n1 18\n.*\n6 cellar\n$/,
   '3-rotation': /^receipt 6: tea\n(receipt .*\n){4}segment 1-3\nsegment 4-5\nsegment 6-8\nsegment 9-10\n$/,
   '4-projection': /^scan 4: .*\nscan 5: .*\nscan 6: .*\n$/,
   'projections/sqlite-view': /^apples 10\nbread 2$/m,
