@@ -167,6 +167,28 @@ it('applies a chunk to the exactly-once view once if a successful COMMIT reports
   expect(await setup('Exactly-once view').run(10, 'lost-commit')).toBe(10)
 })
 
+it.each([
+  ['has lost a commit', 1],
+  ['has a commit of another process', 3],
+])('continues the exactly-once view from the stored position if the database %s', async (_, stored) => {
+  const driver = `
+    const db = new DatabaseSync(':memory:')
+    const sale = { item: 'a', quantity: 1 }
+    await wal.appendBatch([sale, sale])
+    project(db)
+    await consumer.waitForCaughtUp()
+    await consumer.drain()
+    await wal.appendBatch([sale, sale])
+    const position = await wal.entryId(${stored})
+    project(db)
+    db.prepare('UPDATE progress SET position = ?').run(position)
+    db.exec('UPDATE sold SET quantity = ${stored}')
+    await consumer.waitForCaughtUp()
+    console.log(db.prepare('SELECT quantity FROM sold').get().quantity)
+    await wal.close()`
+  expect(await setup('Exactly-once view', driver).run(0)).toBe(4)
+})
+
 it('gives new outbox messages new ids after a restore', async () => {
   const { cwd, run } = setup('Outbox')
   await run(2)

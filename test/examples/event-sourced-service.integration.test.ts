@@ -10,6 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import { gunzipSync } from 'node:zlib'
 import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
+import { sample } from '../docs/programs.js'
 import { isGzip } from '../helpers/compressed.js'
 import { requireTools } from '../helpers/machine.js'
 import { fromRoot } from '../helpers/project.js'
@@ -39,7 +40,7 @@ beforeAll(async () => {
 
 /** Replaces the example's server with the guide's lines for Fastify, and lists the seats from the read model. */
 function onFastify(program: string): string {
-  const view = blockWith('function queryHolders').replace(/(?<=key)!/g, '')
+  const view = sample('guides/projections.md', 'function queryHolders').replace(/(?<=key)!/g, '')
   const routes = `
     const wal = log
     ${view.replace(IMPORT, '')}
@@ -172,7 +173,9 @@ it("runs the guide's lines for one process", async () => {
 
 it('opens the read model while another worker is creating its file', async () => {
   const script = join(dirname(scripts['node:http']), 'new-file.js')
-  const opening = /^const database = .*?(?=^database\.exec\(`)/ms.exec(blockWith('function queryHolders'))![0]
+  const opening = /^const database = .*?(?=^database\.exec\(`)/ms.exec(
+    sample('guides/projections.md', 'function queryHolders'),
+  )![0]
   const program = `
     import { DatabaseSync } from 'node:sqlite'
     const other = new DatabaseSync('holders-1.db')

@@ -157,13 +157,13 @@ it('support/sink accepts and prints a request', async () => {
   expect([response.status, String(await printed)]).toEqual([200, 'POST / [1]\n'])
 })
 
-it.each([['durable-in-memory-state/key-value-store.ts', 'durable-in-memory-state.md']])(
-  'prints the tested %s unchanged in %s',
-  (file, page) => {
-    const example = readFileSync(fromRoot('examples', file), 'utf8')
-    expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))
-  },
-)
+it.each([
+  ['projections/postgres-view.ts', 'projections.md'],
+  ['durable-in-memory-state/key-value-store.ts', 'durable-in-memory-state.md'],
+])('prints the tested %s unchanged in %s', (file, page) => {
+  const example = readFileSync(fromRoot('examples', file), 'utf8')
+  expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))
+})
 
 it('prints the tested flight-pipelines.ts unchanged in stream-processing.md', () => {
   const example = readFileSync(fromRoot('examples/stream-processing/flight-pipelines.ts'), 'utf8')

@@ -9,6 +9,8 @@ export interface PostgresServer {
   url: string
   /** Shuts down cleanly, calls `whileStopped` with the data directory, and starts again. */
   restart(whileStopped: (directory: string) => void): Promise<void>
+  /** Exits without writing its WAL buffers, and recovers. */
+  crash(): Promise<void>
   /** SIGINT is a clean shutdown, which sends all WAL to the standbys. The default, SIGQUIT, is like a crash. */
   stop(signal?: 'SIGINT' | 'SIGQUIT'): Promise<void>
 }
@@ -61,6 +63,10 @@ export async function startPostgres(primary?: PostgresServer): Promise<PostgresS
     async restart(whileStopped) {
       await shutDown('SIGINT')
       whileStopped(directory)
+      shutDown = await launch()
+    },
+    async crash() {
+      await shutDown('SIGQUIT')
       shutDown = await launch()
     },
     async stop(signal = 'SIGQUIT') {
