@@ -4,6 +4,7 @@ import { encodeManifest, MANIFEST_MAGIC, type Manifest } from '../codec/metadata
 import { listConsumers } from '../consumers/checkpoint-directory.js'
 import { readCheckpoint } from '../consumers/checkpoint-file.js'
 import { defaultLogger } from '../core/logger.js'
+import { firstUnprocessed } from '../core/position.js'
 import type { WalOptions } from '../core/types.js'
 import { checkArgument, checkOptions, integerOf, invalidOption, rules } from '../core/validate.js'
 import { absolutePath } from '../file-system/absolute-path.js'
@@ -15,6 +16,7 @@ import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { buildChain } from '../segments/catalog/chain.js'
 import { interpretManifest, noLog, readCatalog, readManifest, readSegmentFiles } from '../segments/catalog/load.js'
+import { mergeEpochs } from '../segments/model/epoch.js'
 import { CONSUMERS_NAME, cacheNames, MANIFEST_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 import { takeLock } from '../segments/writing/lock.js'
@@ -123,7 +125,7 @@ async function trimBy(
 ): Promise<TrimReport> {
   const format = createFormat(manifest.format, manifest.logId)
   const chain = buildChain(await readSegmentFiles(fs, directory, format, await readCatalog(fs, directory)), manifest)
-  const holds = options.force ? [] : await readHolds(fs, directory, manifest)
+  const holds = options.force ? [] : await readHolds(fs, directory, manifest, chain.linked)
   const wanted = Math.min(
     options.before ?? firstToKeep(chain.linked, options.keepBytes!),
     chain.linked.at(-1)?.firstIndex ?? 0,
@@ -170,13 +172,20 @@ function sum(files: readonly SegmentFile[]): number {
 async function readHolds(
   fs: FileSystem,
   directory: string,
-  { logId, firstIndex }: Manifest,
+  { logId, firstIndex, epochs: recentEpochs }: Manifest,
+  segments: readonly SegmentFile[],
 ): Promise<{ name: string; from: number }[]> {
+  // A consumer also needs the entries that replaced those it had read. The manifest has only the recent epochs, but each
+  // truncation and recovery also starts a segment.
+  const epochs = mergeEpochs(
+    segments.map(({ header }) => header.epoch),
+    recentEpochs,
+  )
   const consumers = `${directory}/${CONSUMERS_NAME}`
   const names = await listConsumers(fs, consumers)
   return names.flatMap(name => {
     const found = readCheckpoint(fs, `${consumers}/${name}`)
     if (found.kind === 'missing' || (found.kind === 'ok' && found.logId !== logId)) return []
-    return [{ name, from: found.kind === 'ok' ? found.position.index + 1 : firstIndex }]
+    return [{ name, from: found.kind === 'ok' ? firstUnprocessed(found.position, epochs) : firstIndex }]
   })
 }

@@ -52,6 +52,17 @@ describe('trimWal', () => {
     expect(await trimWal('/log', { ...options, force: true })).toMatchObject({ firstIndex: 80, heldBy: [] })
   })
 
+  it('keeps the entries that have replaced those a consumer had processed', async () => {
+    const fileSystem = await tenSegments()
+    const wal = await reopened(fileSystem)
+    await wal.consumer('view').checkpoint(90)
+    await wal.truncateAfter(50)
+    await wal.appendBatch(Array(50).fill('replacement'))
+    await wal.rotate()
+    await wal.close()
+    expect(await trimWal('/log', { before: 80, fileSystem })).toMatchObject({ firstIndex: 51, heldBy: ['view'] })
+  })
+
   it('clamps the index between the first entry and the newest segment', async () => {
     const fileSystem = await tenSegments()
     expect(await trimWal('/log', { before: 1, fileSystem })).toMatchObject({ firstIndex: 1, removedSegments: 0 })
