@@ -128,8 +128,8 @@ export class Oracle {
     return this.#backups
   }
 
-  backupStarted(path: string, { firstIndex, durableIndex }: { firstIndex: number; durableIndex: number }): void {
-    const entries = this.current.entries.filter(({ index }) => index >= firstIndex && index <= durableIndex)
+  backupStarted(path: string, { firstIndex, committedIndex }: { firstIndex: number; committedIndex: number }): void {
+    const entries = this.current.entries.filter(({ index }) => index >= firstIndex && index <= committedIndex)
     this.#backups.set(path, { state: { firstIndex, entries }, isDone: false })
   }
 
