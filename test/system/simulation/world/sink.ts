@@ -48,8 +48,7 @@ export class Sink {
 
   add(fault: SinkFault, until: number): void {
     const active = { ...fault, until, nextAllowedAt: 0 }
-    // A rate limiter stands in front of the service, so it answers first.
-    this.#faults = fault.kind === 'rate' ? [active, ...this.#faults] : [...this.#faults, active]
+    this.#faults = [...this.#faults, active].sort((a, b) => rankOf(a) - rankOf(b))
     after(until - clock.now, () => (this.#faults = this.#faults.filter(other => other !== active)))
   }
 
@@ -144,6 +143,12 @@ export class Sink {
         return { status: fault.status ?? 400 }
     }
   }
+}
+
+/** The order in which faults answer. A rate limiter stands in front of the service, which examines nothing in an outage. */
+function rankOf({ kind }: SinkFault): number {
+  if (kind === 'rate') return 0
+  return kind === 'down' || kind === 'hang' ? 1 : 2
 }
 
 const BLOCKING: readonly SinkFault['kind'][] = ['down', 'hang', 'refuse', 'poison', 'age']
