@@ -56,18 +56,37 @@ function deletesOnlyForAReason(service: Service): void {
     if (survivingIndex > 0 && isSmall) splits.add(segmentsOf(service).at(-1)!.name)
   })
 
+  /** Recovery deletes leftovers. What is deleted after it, also before the service is up, is the work of retention. */
+  let recovered: { life: number; at: number; isOpen: boolean } | undefined
+  service.on('logged', (message, { directory }) => {
+    if (message === 'log opened' && directory === service.directory)
+      recovered = { life: service.life, at: clock.now, isOpen: false }
+  })
+  service.on('open', () => (recovered!.isOpen = true))
+
   function needsSpace(): boolean {
     if (maxBytes === Infinity) return false
     const from = Math.min(clock.now - SECOND, ...[...service.pending].map(({ startedAt }) => startedAt))
     const arriving = model.messages.filter(({ storedAt, createdAt }) => (storedAt ?? createdAt) >= from)
-    // An index file counts before it exists. A backup has none, and power loss can empty them.
+    // Index files and key tables count before they exist. A backup has none, and power loss can empty them.
     const files = filesOf(service).filter(name => sizeOf(service, name) > 0)
-    const unindexed = files.filter(name => name.endsWith('.wal') && !files.includes(name.replace(/wal$/, 'idx')))
-    return bytesOnDisk(service) + bytesOf(arriving) + unindexed.length * BLOCK_BYTES > LEAST_USED_SHARE * maxBytes
+    const bytesOfMissing = (extension: string) =>
+      BLOCK_BYTES *
+      files.filter(name => name.endsWith('.wal') && !files.includes(name.replace(/wal$/, extension))).length
+    const bytes = bytesOnDisk(service) + bytesOfMissing('idx')
+
+    // Until something is written, the log has no reason to keep room.
+    const isIdle = (model.messages.at(-1)?.createdAt ?? 0) < recovered!.at && !service.wasDiskFull()
+    return isIdle ? bytes + bytesOfMissing('keys') > maxBytes : bytes + bytesOf(arriving) > LEAST_USED_SHARE * maxBytes
   }
 
   service.disk.onUnlink = path => {
-    if (!service.isUp || !path.startsWith(`${service.directory}/`) || service.cutAt > clock.now) return
+    if (recovered?.life !== service.life || !path.startsWith(`${service.directory}/`) || service.cutAt > clock.now)
+      return
+    if (!recovered.isOpen) {
+      if (path.endsWith('.wal')) run.alarm('retention:deleted-while-opening', path)
+      return
+    }
     const segments = segmentsOf(service)
     const { firstIndex = 0, lastIndex = -1 } = segments.find(({ name }) => name === basename(path)) ?? {}
     const messages = model.between(firstIndex, lastIndex)
@@ -79,6 +98,7 @@ function deletesOnlyForAReason(service: Service): void {
     const isTooMany = 1 + segments.slice(1).filter(({ name }) => !splits.has(name)).length > maxSegments
     const isDue = retention.deleteConsumed || isTooMany || isOld || mustDrop || needsSpace()
     if (!isDue) run.alarm('retention:deleted-early', `${detail}, of ${bytesOnDisk(service)} bytes`)
+    if (!service.isUp) return
     // A backup cannot stop a deletion that has begun, and has no use for the entries that follow a cut.
     if ([...service.backups].some(({ startedAt }) => since(startedAt) > SECOND && startedAt > service.cutAt))
       run.alarm('retention:deleted-under-backup', detail)
@@ -105,7 +125,7 @@ function staysWithinMaxBytes(service: Service): void {
     if (!service.isUp) return
     const bytes = bytesOnDisk(service)
     if (bytes <= maxBytes!) return
-    const lastWrite = service.model.byIndex.get(service.wal.lastIndex)?.batch ?? []
+    const lastWrite = service.model.byIndex.get(service.wal.committedIndex)?.batch ?? []
     const excess = bytes - maxBytes! - 3 * BLOCK_BYTES
     if (allows('fillingWrite', excess <= bytesOf(lastWrite))) return
     if (!allows('largeAtOpen', bytes <= bytesAtOpen + 3 * BLOCK_BYTES))
