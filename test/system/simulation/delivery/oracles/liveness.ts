@@ -5,6 +5,7 @@ import { type Call, type Consumer, FOLLOWER_POLL_MS, RERUN_DELAY_MS, type Work }
 import type { Lane, Message } from '../model.js'
 import { describe, SAMPLE_INTERVAL_MS } from '../sample.js'
 import type { Service } from '../service.js'
+import { DEFAULT_CHUNK_MAX_BYTES } from './retries.js'
 
 const CALL_TIMEOUT_MS = 200 * SECOND
 export const MAX_KEYS = 1024
@@ -46,7 +47,12 @@ function pausesOnlyForAHolder(service: Service): void {
   const PATIENCE_MS = 2 * SAMPLE_INTERVAL_MS + SECOND
   const excuses = new Excuses()
   let openAt = 0
+  let compressionFailedAt = -Infinity
 
+  service.on('logged', message => {
+    const hasCause = service.wasDiskFull() || since(service.damagedUntil) < SECOND
+    if (message === 'cannot compress a segment' && hasCause) compressionFailedAt = clock.now
+  })
   service.on('sample', ({ status, reasons }) => {
     if (status === 'failed') run.alarm('liveness:log-failed', reasons[0])
     if (status !== 'paused') return void (openAt = clock.now)
@@ -56,13 +62,13 @@ function pausesOnlyForAHolder(service: Service): void {
       const { isHeld, isBehindCut, ledger } = service.consumer(name)
       return isHeld && (lagEntries > 0 || isBehindCut || ledger.heads().length > 0)
     })
-    const { compression, retention } = service.plan.wal
+    const { retention } = service.plan.wal
     const mayPause = retention?.whenFull !== 'drop-oldest'
     // Compression tries again at least once a minute.
-    const hadTrouble = since(service.damagedUntil, service.disk.fullUntil) < MINUTE
+    const awaitsRetry = since(compressionFailedAt) < MINUTE
     excuses.note({
       pausedLog: mayPause && hasHolder,
-      failingCompression: mayPause && compression !== undefined && hadTrouble,
+      failingCompression: mayPause && awaitsRetry,
       fullDisk: service.disk.fullUntil > clock.now && (mayPause || service.wal.segments().length === 1),
       backupHoldsSpace: service.backups.size > 0,
     })
@@ -80,7 +86,7 @@ function pausesOnlyForAHolder(service: Service): void {
 function callsWhenDue(service: Service, consumer: Consumer): void {
   const { plan, policy, ledger, busy } = consumer
   const { concurrency = 1, lingerMs = 0, maxAgeMs = Infinity } = plan.options
-  const { chunkMaxEntries = Infinity, chunkMaxBytes = 1 << 20 } = plan.options
+  const { chunkMaxEntries = Infinity, chunkMaxBytes = DEFAULT_CHUNK_MAX_BYTES } = plan.options
   const readMs = service.readMs + (plan.isOnFollower ? 2 * FOLLOWER_POLL_MS : 0)
   const excuses = new Excuses()
   /** By lane, the time until which it has a reason to wait. What is under `undefined` applies to all. */
@@ -117,9 +123,11 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
 
   function hasFullChunk(lane: Lane): boolean {
     let bytes = 0
-    const last = ledger.queueOf(lane).find(({ data }, at) => {
-      bytes += data.filler.length
-      return at + 1 >= chunkMaxEntries || bytes >= chunkMaxBytes
+    let count = 0
+    const last = ledger.queueOf(lane).find(message => {
+      if (!ledger.owes(message)) return false
+      bytes += message.data.filler.length
+      return ++count >= chunkMaxEntries || bytes >= chunkMaxBytes
     })
     return last !== undefined && since(last.storedAt!) > readMs
   }
@@ -227,7 +235,9 @@ function neverStalls(service: Service, consumer: Consumer): void {
 
     const permitMs = Math.max(0, ...sink.faults.map(fault => (fault.kind === 'rate' ? fault.intervalMs : 0)))
     const callMs = Math.max(0, ...calls.map(call => latencies.get(call)!))
-    const attemptMs = policy.maxDelayMs + (plan.options.lingerMs ?? 0) + permitMs + callMs
+    // The `Retry-After` of one key's outage pauses all keys of a fixed URL.
+    const pauses = consumer.pausesAsAWhole ? [...policy.failures.values()].map(({ retryAfterMs }) => retryAfterMs) : []
+    const attemptMs = Math.max(policy.maxDelayMs, ...pauses) + (plan.options.lingerMs ?? 0) + permitMs + callMs
     const limitMs = MINUTE + (sink.has('flaky', 'store-then-fail', 'rate') ? 12 : 2) * attemptMs
     if (since(progressAt, service.openedAt) > limitMs && !excuses.cover(limitMs))
       consumer.alarm(`liveness:stall:${faultKinds(consumer)}`, describe(sample))
