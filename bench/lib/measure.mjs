@@ -19,7 +19,7 @@ export async function measure(workload, entrants, settings) {
 
 /** Runs each entrant in its own process. Their rounds alternate, so that a change in load affects all of them. */
 async function measureOnce(workload, entrants, { directory, rounds, scale, cpu }) {
-  const { name, group, title, target } = workload
+  const { name, group, title, target, singleRound, warmUpMs, maxRounds = Infinity } = workload
   const unit = cpu && workload.unit.endsWith('/s') ? 'µs CPU' : workload.unit
   const temporary = mkdtempSync(join(directory, `${name}-`))
   const workers = entrants.map((entrant, i) =>
@@ -41,9 +41,9 @@ async function measureOnce(workload, entrants, { directory, rounds, scale, cpu }
     await Promise.all(workers.map(worker => worker.call('setUp')))
     // Write back the fixtures now, not during the first fsync that is measured.
     spawnSync('sync')
-    if (!workload.singleRound) for (const worker of workers) await worker.call('warmUp')
+    if (!singleRound && warmUpMs !== 0) for (const worker of workers) await worker.call('warmUp')
     const samples = Object.fromEntries(entrants.map(({ label }) => [label, []]))
-    for (let round = 0; round < (workload.singleRound ? 1 : rounds); round++) {
+    for (let round = 0; round < (singleRound ? 1 : Math.min(rounds, maxRounds)); round++) {
       for (const worker of round % 2 === 0 ? workers : workers.toReversed()) {
         samples[worker.label].push(await worker.call('round'))
       }

@@ -131,7 +131,7 @@ export const commandContender =
     return step
   }
 
-const hasNoAggregates = ({ walrus }) => walrus.aggregates === undefined && 'a build has no aggregates()'
+export const hasNoAggregates = ({ walrus }) => walrus.aggregates === undefined && 'a build has no aggregates()'
 
 const commandWorkload = (service, history, { peer = 'sqlite', perCaller } = {}) => ({
   unit: 'µs CPU',
@@ -143,65 +143,6 @@ const commandWorkload = (service, history, { peer = 'sqlite', perCaller } = {}) 
     SQLite: commandContender(peer, history, perCaller),
   },
 })
-
-const HOT_KEY_CALLERS = 200
-const addCents = (total, { cents }) => total + cents
-const booking = { type: 'Booked', cents: 1, at: 1_700_000_000_000, by: 'teller-17', reference: 'invoice 2024-000123' }
-
-/** `open` returns a function that books one cent, and resolves with the balance that it saw once that is durable. */
-const hotKeyContender = open => async context => {
-  const book = await open(context)
-  let booked = 0
-  return async () => {
-    const seen = await Promise.all(times(HOT_KEY_CALLERS, book))
-    assert.deepEqual(
-      [new Set(seen).size, Math.min(...seen), Math.max(...seen)],
-      [HOT_KEY_CALLERS, booked, booked + HOT_KEY_CALLERS - 1],
-    )
-    booked += HOT_KEY_CALLERS
-    return HOT_KEY_CALLERS
-  }
-}
-
-const hotKey = {
-  'walrus-wal': hotKeyContender(async context => {
-    const { aggregates, command } = context.walrus
-    const wal = await openLog(context, histories.empty)
-    const balances = aggregates(wal, { initial, evolve: addCents })
-    return async () => {
-      const { value } = await command(wal, async ({ load, append }) => {
-        const balance = await load(balances, 'account')
-        append('account', booking)
-        return balance
-      })
-      return value
-    }
-  }),
-  // It is the only writer, so it trusts its cached state. The commands of one event loop iteration share a transaction.
-  SQLite: hotKeyContender(async context => {
-    const create = path => createTable(path, histories.empty)
-    const db = await openSqlite(await copyFixture(context, fixtureId(histories.empty), create))
-    context.after(() => db.close())
-    const insert = db.prepare(INSERT_EVENT)
-    const waiting = []
-    let [balance, version] = [initial(), 0]
-    const bookOne = () => {
-      const seen = balance
-      insert.run('account', ++version, JSON.stringify(booking))
-      balance = addCents(balance, booking)
-      return seen
-    }
-    const bookAll = db.transaction(count => times(count, bookOne))
-    const flush = () => {
-      const callers = waiting.splice(0)
-      for (const [i, seen] of bookAll(callers.length).entries()) callers[i](seen)
-    }
-    return () =>
-      new Promise(resolve => {
-        if (waiting.push(resolve) === 1) setImmediate(flush)
-      })
-  }),
-}
 
 /** Nearly a full segment. */
 const RESTART_HISTORY = { events: 220_000, keys: 11_000 }
@@ -397,15 +338,6 @@ export const commands = [
     title: 'aggregates(), 64 callers, one key',
     target: 0.05,
     ...commandWorkload('aggregates', histories.hot, { perCaller: 1 }),
-  },
-  {
-    name: 'hot-key',
-    title: 'command(), 200 callers, one key, against SQLite behind a cache',
-    unit: 'commands/s',
-    target: 4,
-    warmUpMs: 2000,
-    skip: hasNoAggregates,
-    contenders: hotKey,
   },
   {
     name: 'aggregates-cached',

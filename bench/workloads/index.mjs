@@ -15,6 +15,8 @@ import { producers } from './producers.mjs'
 import { reasons } from './reasons.mjs'
 import { service } from './service.mjs'
 import { stalls } from './stalls.mjs'
+import { state } from './state.mjs'
+import { sustained } from './sustained.mjs'
 
 /**
  * @typedef {object} Workload
@@ -28,7 +30,8 @@ import { stalls } from './stalls.mjs'
  *   keep their total CPU time in its `childCpuMs` property.
  * @property {number} [target] Maximum cost relative to the other contender, or maximum value if there is none.
  * @property {(contender: string, directory: string) => object} [env] Environment variables for a contender's process.
- * @property {number} [warmUpMs] For code paths that V8 takes longer to optimize.
+ * @property {number} [warmUpMs] For code paths that V8 takes longer to optimize. 0 skips the warm-up.
+ * @property {number} [maxRounds] Limits the rounds of a process, for steps that take seconds.
  * @property {number} [processes] Divides the rounds among this many processes per contender.
  * @property {boolean} [singleRound] For counts that need no warm-up or repetition.
  * @property {boolean} [isOptIn] Runs only if it or its group is named.
@@ -46,6 +49,8 @@ export const workloads = Object.entries({
   operations,
   keys,
   commands,
+  sustained,
+  state,
   consumers,
   service,
   cluster,

@@ -1,12 +1,11 @@
 // The measurements behind the claims at the top of the README.
 import assert from 'node:assert/strict'
 import { fork } from 'node:child_process'
-import { pbkdf2, randomBytes } from 'node:crypto'
+import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
 import { mkdtempSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import { join } from 'node:path'
-import { promisify } from 'node:util'
 import { payloads, random, times } from '../lib/data.mjs'
 import { cannotSlowDisk, slowDisk } from '../lib/slow-disk.mjs'
 import { sqliteInWorker } from '../lib/sqlite-worker.mjs'
@@ -90,24 +89,6 @@ const changedBytes = name => context => async () => {
   return returned
 }
 
-/** The mean latency of appends while eight logins at a time hash passwords in the thread pool. */
-async function appendBesideHashing(context) {
-  const store = await openJson(stores['walrus-wal'], context)
-  return async () => {
-    let isRunning = true
-    const login = async () => {
-      while (isRunning) await promisify(pbkdf2)('password', 'salt', 100_000, 32, 'sha256')
-    }
-    const logins = times(8, login)
-    const start = performance.now()
-    for (let i = 0; i < 10; i++) await store.append(payloads.json(i))
-    const meanMs = (performance.now() - start) / 10
-    isRunning = false
-    await Promise.all(logins)
-    return meanMs
-  }
-}
-
 export const reasons = [
   { name: 'http-read-p50', title: 'HTTP reads beside writes, 2 ms sync, median', ...httpWorkload('p50') },
   { name: 'http-read-p99', title: 'HTTP reads beside writes, 2 ms sync, p99', ...httpWorkload('p99') },
@@ -134,12 +115,5 @@ export const reasons = [
       SQLite: changedBytes('SQLite'),
       LMDB: changedBytes('LMDB'),
     },
-  },
-  {
-    name: 'busy-pool',
-    title: '`append()` beside eight password hashes',
-    unit: 'ms',
-    contenders: { 'walrus-wal': appendBesideHashing, 'with `UV_THREADPOOL_SIZE=16`': appendBesideHashing },
-    env: contender => ({ UV_THREADPOOL_SIZE: contender === 'walrus-wal' ? '4' : '16' }),
   },
 ]
