@@ -45,6 +45,12 @@ describe.runIf(IS_SOAK)('a service with a defect (control)', () => {
     const { history } = await recordHistory({ mode, seconds: 5, defect })
     expect(check(history).illegal).not.toEqual([])
   })
+
+  it('is detected: an owner that is cut off does not confirm its answers', async () => {
+    const defect = 'no confirmation of answers'
+    const { history } = await recordHistory({ mode: 'call() over JetStream', seconds: 15, defect })
+    expect(check(history).illegal).not.toEqual([])
+  })
 })
 
 describe('the checker (control)', () => {
