@@ -4,7 +4,7 @@ import { expect, it } from 'vitest'
 import { walError } from '../helpers/waiting.js'
 import { collectData, range } from '../system/contract/fixture.js'
 import { intercept } from './connections.js'
-import { eventually, logStreamConfig, openFollower, openWriter, uniqueName } from './helpers.js'
+import { eventually, logStreamConfig, noPeriodicCheck, openFollower, openWriter, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
@@ -74,7 +74,11 @@ it('rejects keyed operations instead of guessing if a message is lost', async ()
 it('reads the entries of a key concurrently, and entries of one frame with one request', async () => {
   const name = uniqueName()
   const wal = await openWriter(nats.nc, name)
-  for (const n of range(1, 100)) await wal.append(`${n}`, { key: 'scattered' })
+  // Messages of this size are not read together.
+  for (const n of range(1, 100)) {
+    await wal.append(`${n}`, { key: 'scattered' })
+    await wal.append('x'.repeat(20_000))
+  }
   await wal.appendBatch(range(1, 30).map(String), { key: 'together' })
   const reads = { total: 0, active: 0, maxActive: 0 }
   const connection = intercept(nats.nc, (subject, send) => {
@@ -89,6 +93,40 @@ it('reads the entries of a key concurrently, and entries of one frame with one r
   reads.total = 0
   expect(await collectData(follower.replay({ key: 'together' }))).toHaveLength(30)
   expect(reads.total).toBe(1)
+})
+
+/** Writes 300 events of the key 'busy', with a message of another key after each. */
+async function writeBusyKey(name: string): Promise<string[]> {
+  const wal = await openWriter(nats.nc, name)
+  const events = range(1, 300).map(String)
+  for (const event of events) {
+    await wal.append(event, { key: 'busy' })
+    await wal.append('other', { key: 'other' })
+  }
+  await wal.close()
+  return events
+}
+
+it.each([false, true])('reads nearby entries of a key with few requests (reverse: %s)', async reverse => {
+  const name = uniqueName()
+  const events = await writeBusyKey(name)
+  const connection = await nats.server.connect()
+  const wal = await openWriter(connection, name, noPeriodicCheck)
+
+  const { outMsgs } = connection.stats()
+  expect(await collectData(wal.replay({ key: 'busy', reverse }))).toEqual(reverse ? events.toReversed() : events)
+  expect(connection.stats().outMsgs - outMsgs).toBeLessThan(20)
+})
+
+it('reports a lost message among those that are read together', async () => {
+  const name = uniqueName()
+  const { streams } = await jetstreamManager(nats.nc)
+  await streams.add(logStreamConfig(name))
+  await writeBusyKey(name)
+  const wal = await openWriter(nats.nc, name)
+  for (const seq of [300, 301]) await streams.deleteMessage(`WAL_${name}`, seq)
+
+  expect(await walError(collectData(wal.replay({ key: 'busy' })), 'WAL_CORRUPT')).toMatchObject({ kind: 'missing' })
 })
 
 it.each(['appends', 'batches'])('loads 100 events of a key with under 2 MB after a bulk import by %s', async mode => {
