@@ -1,6 +1,7 @@
 import type { LogEpoch, Position } from '../core/backend.js'
 import type { WalError } from '../core/errors.js'
 import { divergedError, lossAt, positionAt } from '../core/position.js'
+import { isShipperName } from '../core/shipper-name.js'
 import type { RepairedConsumer } from '../core/types.js'
 import { readFile, writeAndClose } from '../file-system/transfer.js'
 import type { FileSystem } from '../file-system/types.js'
@@ -32,7 +33,10 @@ interface PlannedCheckpoint {
 /** Determines where each consumer resumes in the repaired log. */
 export async function planCheckpointCopy(source: RepairSource): Promise<PlannedCheckpoint[]> {
   const names = await listConsumers(source.fs, source.directory)
-  return names.sort().map(name => planCheckpoint(name, source))
+  return names
+    .filter(name => !isShipperName(name))
+    .sort()
+    .map(name => planCheckpoint(name, source))
 }
 
 function planCheckpoint(name: string, { fs, directory, logId, epochs, lastIndex }: RepairSource): PlannedCheckpoint {

@@ -2,6 +2,7 @@ import { inspectConsumers } from '../consumers/inspect.js'
 import { describeError } from '../core/errors.js'
 import { canAppend, internalsOf } from '../core/internals.js'
 import type { WriterInfo } from '../core/report-types.js'
+import { isShipperName } from '../core/shipper-name.js'
 import type { ConsumerInfo, RetryingKey, WalReader } from '../core/types.js'
 import type { FileSystem } from '../file-system/types.js'
 import { inspectWriter } from '../segments/follower/writer-info.js'
@@ -61,6 +62,8 @@ export function externalConsumer(
   // A running writer's checkpoint and index range are read at different times, so they cannot be compared.
   if (writer.state !== 'closed' && writer.state !== 'crashed')
     return { ...consumer, state: 'unknown', active: undefined }
+  // A shipper resumes from its archive, so its checkpoint need not be within the log.
+  if (isShipperName(consumer.name)) return consumer
   const stopped = (problem: string) => ({
     ...consumer,
     state: 'stopped' as const,

@@ -5,7 +5,10 @@
  * {@link StoreError}; any other error is treated as transient.
  */
 export interface ArchiveStore {
-  /** Location shown in messages and metrics, such as a path or bucket URL. */
+  /**
+   * Location shown in messages and metrics, such as a path or bucket URL. It also identifies the archive's retention
+   * hold, so it must stay the same across restarts, and differ between the archives of one log.
+   */
   readonly name: string
   /** Set if `putIfAbsent` is known to be atomic. Otherwise it is tested when the archive is created. */
   readonly isExclusive?: boolean | undefined
