@@ -15,7 +15,7 @@ const advance = (wal: Wal<string>, sequence: number, id = 'p') => wal.appendBatc
 describe.each(FORMATS)('producer records (%s)', format => {
   it('start neither a segment nor an epoch', async () => {
     await using wal = await openLog(undefined, { format })
-    const { history } = internalsOf(wal)!.consumers
+    const { history } = internalsOf(wal)!
     await wal.append('before the first producer')
     for (let i = 0; i < 3; i++) {
       await wal.append('row', { producer: { id: 'import', sequence: 1 } })
