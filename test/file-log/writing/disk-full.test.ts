@@ -34,14 +34,14 @@ describe('a log on a full disk', () => {
       const consumer = wal.consumer('view')
       const chunks = consumer.chunks()
       await chunks.next()
-      const first = consumer.checkpoint()
+      const first = consumer.checkpoint(wal.committedIndex)
       clock.advance(1000)
       await first
       await wal.append('written')
       await chunks.next()
       disk.set('full')
       const pending = walError(wal.append('pending'), 'WAL_NO_SPACE')
-      const checkpoint = consumer.checkpoint()
+      const checkpoint = consumer.checkpoint(wal.committedIndex)
       await until(() => wal.status === 'paused')
       await consumer.close()
       await checkpoint
