@@ -127,7 +127,7 @@ export class Supervisor implements AttachedStateStore {
 }
 
 function idOf(wal: object): string {
-  return internalsOf(wal)!.consumers.history.logId
+  return internalsOf(wal)!.history.logId
 }
 
 /** A log has one writer, so every store that could write to it is attached to this object. */
