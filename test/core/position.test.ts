@@ -67,3 +67,27 @@ describe('a checkpoint file', () => {
     expect(readCheckpoint(fs, '/log/view')).toMatchObject({ kind: 'unusable', error: { code: 'WAL_CORRUPT' } })
   })
 })
+
+const epochsAt = (starts: number[]) => starts.map((startIndex, i) => ({ counter: i + 1, id: '', startIndex }))
+
+test('positionAt() takes the last epoch that starts at or before the index, although truncations reorder the starts', () => {
+  const epochs = epochsAt([1, 5, 8, 3, 6, 6, 9, 7])
+  const counters = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9].map(index => positionAt(index, epochs).epochCounter)
+  expect(counters).toEqual([1, 1, 1, 4, 4, 4, 6, 8, 8, 8])
+})
+
+test('positionAt() does not examine every epoch on each call', () => {
+  let reads = 0
+  const epochs = Array.from({ length: 2000 }, (_, i) => ({
+    counter: i + 1,
+    id: '',
+    get startIndex() {
+      reads++
+      return i + 1
+    },
+  }))
+  positionAt(1, epochs)
+  reads = 0
+  expect(positionAt(2, epochs).epochCounter).toBe(2)
+  expect(reads).toBeLessThan(20)
+})
