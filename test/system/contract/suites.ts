@@ -27,6 +27,7 @@ import { underOneKey } from './one-key.js'
 import { openSuite } from './open-suite.js'
 import { readSuite } from './read-suite.js'
 import { readableSuite } from './readable-suite.js'
+import { resumeSuite } from './resume-suite.js'
 import { reverseSuite } from './reverse-suite.js'
 import { rotationSuite } from './rotation-suite.js'
 import { rxjsSuite } from './rxjs-suite.js'
@@ -49,6 +50,7 @@ export function basicSuites(createFixture: FixtureFactory): void {
   emptyBatchSuite(createFixture)
   ingestionSuite(createFixture)
   readSuite(createFixture)
+  resumeSuite(createFixture)
   reverseSuite(createFixture)
   consumerSuite(createFixture)
   concurrentReadersSuite(createFixture)

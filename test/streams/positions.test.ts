@@ -1,0 +1,127 @@
+import { firstValueFrom, retry, skipWhile } from 'rxjs'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { WalError } from '../../src/core/errors.js'
+import { internalsOf } from '../../src/core/internals.js'
+import { followWal, openWal, text } from '../../src/index.js'
+import { projection } from '../../src/streams/rxjs/index.js'
+import type { SimulatedFileSystem } from '../../src/testing/index.js'
+import { fill, open, runUntil } from '../consumers/helpers.js'
+import { until, walError } from '../helpers/waiting.js'
+import { expectResume, oldId, REPLACED } from '../system/contract/resume-suite.js'
+
+const KEYED = { key: 'a' }
+
+async function follow(directory: string, fs: SimulatedFileSystem) {
+  const follower = await followWal(directory, { fileSystem: fs, encoding: text(), pollIntervalMs: 60_000 })
+  onTestFinished(() => follower.close())
+  return follower
+}
+
+describe('a position on a follower', () => {
+  /** The follower cannot see the entry at `position` until the writer syncs. */
+  async function lagging() {
+    const { wal, fs } = await open({ sync: 'never' })
+    await wal.appendBatch(['1', '2'], KEYED)
+    await wal.sync()
+    const follower = await follow(wal.directory, fs)
+    await wal.truncateAfter(1)
+    await wal.appendBatch(['new 2', '3'], KEYED)
+    const catchUp = vi.spyOn(internalsOf(follower)!.log.follower!, 'catchUp')
+    return { wal, follower, catchUp, position: await wal.entryId(2) }
+  }
+
+  it('waits for an entry of a new epoch that the writer has not synced yet', async () => {
+    const { wal, follower, catchUp, position } = await lagging()
+    const reads = [position, oldId(position)].map(id => expectResume(follower, id, [3], '/own'))
+    await Promise.all([...reads, until(() => catchUp.mock.calls.length > 0).then(() => wal.sync())])
+  })
+
+  it('is not reported as lost if the follower cannot catch up', async () => {
+    const { follower, catchUp, position } = await lagging()
+    catchUp.mockRejectedValue(new WalError('WAL_TIMEOUT', 'The writer is frozen.'))
+    await expectResume(follower, position, { code: 'WAL_TIMEOUT' }, '/own')
+  })
+
+  it('stops waiting at an abort or close()', async () => {
+    const { follower, position } = await lagging()
+    const from = { position }
+    const stop = new AbortController()
+    const aborted = follower.tail({ from, signal: stop.signal }).next()
+    stop.abort('stop')
+    await expect(aborted).rejects.toBe('stop')
+
+    const [tail, finite] = [follower.tail({ from }), follower.tail({ from, to: 3 })]
+    expect(tail.nextIndex).toBe(3)
+    await Promise.all([walError(finite.next(), 'WAL_CLOSED'), follower.close()])
+    expect(await tail.toArray()).toEqual([])
+  })
+})
+
+describe('a position', () => {
+  it('is refused by a restored log and its follower, before and after its index is reused', async () => {
+    const { wal, fs } = await open()
+    const kept = await wal.entryId(await wal.append('1', KEYED))
+    await wal.backup('/backup')
+    const lost = await wal.entryId(await wal.append('2', KEYED))
+
+    const restored = await openWal('/backup', { fileSystem: fs, encoding: text() })
+    onTestFinished(() => restored.close())
+    const logs = [restored, await follow(restored.directory, fs)]
+    for (const log of logs) await expectResume(log, lost, REPLACED, '/own')
+    await restored.appendBatch(['new 2', '3'], KEYED)
+    for (const log of logs) {
+      await expectResume(log, lost, REPLACED, '/own')
+      await log.catchUp()
+      await expectResume(log, kept, [2, 3], '/own')
+    }
+  })
+
+  it('must be well-formed, and cannot be combined with reverse', async () => {
+    const { wal } = await open()
+    const position = await wal.entryId(await wal.append('1'))
+    const invalid = expect.objectContaining({ code: 'WAL_INVALID_OPTION' })
+    expect(() => wal.replay({ from: { position }, reverse: true })).toThrow(invalid)
+    expect(() => wal.tail({ from: { position: '1' } })).toThrow(invalid)
+    expect(() => wal.tail({ from: { position, timestamp: 0 } })).toThrow(invalid)
+    expect(() => wal.consumer('view', { from: { position: undefined! } })).toThrow(TypeError)
+  })
+
+  it('limits how far back the client of an event stream can resume', async () => {
+    const { wal } = await open()
+    await fill(wal, 4)
+    const options = { as: 'sse', live: false, from: { position: await wal.entryId(2) } } as const
+    const resume = async (index: number) =>
+      wal.readable({ ...options, lastEventId: await wal.entryId(index) }).toArray()
+    await walError(resume(1), 'WAL_TRUNCATED')
+    expect((await resume(3)).join('').match(/"e\d"/g)).toEqual(['"e4"'])
+  })
+
+  it.each([1, 3])('replaces the checkpoint %i of a consumer that is not active', async checkpoint => {
+    const { wal } = await open()
+    await fill(wal, 4)
+    await wal.consumer('view').checkpoint(checkpoint)
+    const from = { position: await wal.entryId(2) }
+    const consumer = wal.consumer('view', { from })
+    const running = runUntil(consumer, 4)
+    expect(() => wal.consumer('view', { from })).toThrow(expect.objectContaining({ code: 'WAL_CONSUMER_ACTIVE' }))
+    expect(await running).toEqual([3, 4])
+    expect(consumer.position).toBe(await wal.entryId(4))
+  })
+
+  it('does not rewind a projection() that is retried', async () => {
+    const { wal } = await open()
+    await fill(wal, 3)
+    const seen: number[] = []
+    const handler = ({ firstIndex }: { firstIndex: number }) => {
+      if (seen.push(firstIndex) === 2) throw new Error('The database is down')
+    }
+    const progress = projection(wal, 'view', handler, { from: { position: await wal.entryId(1) }, chunkMaxEntries: 1 })
+    await firstValueFrom(
+      progress.pipe(
+        retry(1),
+        skipWhile(({ lagEntries }) => lagEntries > 0),
+      ),
+    )
+    expect(seen).toEqual([2, 3, 3])
+  })
+})
