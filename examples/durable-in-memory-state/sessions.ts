@@ -1,29 +1,35 @@
-// Durable in-memory state: the store in key-value-store.ts is killed while it writes, and loses nothing.
-import assert from 'node:assert/strict'
-import { readdirSync, statSync } from 'node:fs'
-import { join } from 'node:path'
-import { isChild, report, runUntilKilled, tempDirectory } from '../support/demo.js'
-import { openStore } from './key-value-store.js'
+// Sessions that are read from memory and survive a crash. Run it again: the visits add up until the session expires.
+import { json, openStateStore, openWal } from 'walrus-wal'
 
-const keys = Array.from({ length: 20 }, (_, n) => `session-${n}`)
-const valueIn = (round: number) => `${round}`.padEnd(10_000)
+type Session = { visits: number; expiresAt: number }
+const LIFETIME_MS = 30 * 60_000
 
-if (isChild) {
-  const store = await openStore(process.argv[2]!)
-  for (let round = 1; ; round++) {
-    await Promise.all(keys.map(key => store.set(key, valueIn(round))))
-    report(round)
-  }
-} else {
-  const directory = tempDirectory()
-  const rounds = 100
-  await runUntilKilled(import.meta.url, [directory], rounds)
-  console.log(`The store was killed after writing ${(rounds * keys.length) / 100} MB to ${keys.length} keys.`)
+const changelog = await openWal('data/sessions', { encoding: json() })
+const sessions = await openStateStore<Record<string, Session>>(changelog)
 
-  const store = await openStore(directory)
-  for (const key of keys) assert.equal(store.get(key), valueIn(rounds))
-  await store.close()
-  const files = readdirSync(directory, { recursive: true, encoding: 'utf8' })
-  const bytes = files.reduce((sum, file) => sum + statSync(join(directory, file)).size, 0)
-  console.log(`After a restart, every key has its last value, and the files take ${(bytes / 1e6).toFixed(1)} MB.`)
+/** Resolves with the number of visits, once this one is durable. */
+function visit(id: string): Promise<number> {
+  return sessions.update(tx => {
+    const session = tx.get(id)
+    const visits = session !== undefined && session.expiresAt > Date.now() ? session.visits + 1 : 1
+    tx.set(id, { visits, expiresAt: Date.now() + LIFETIME_MS })
+    return visits
+  })
 }
+
+/** A service calls this from a timer, because the store evicts nothing by itself. */
+function deleteExpired(): Promise<void> {
+  return sessions.update(tx => {
+    for (const [id, { expiresAt }] of tx.entries()) {
+      if (expiresAt <= Date.now()) tx.delete(id)
+    }
+  })
+}
+
+// Usage
+await deleteExpired()
+await Promise.all([visit('ada'), visit('ada'), visit('grace')])
+console.log(`ada has ${sessions.get('ada')?.visits} visits`) // ada has 2 visits
+
+await sessions.close()
+await changelog.close()

@@ -1,35 +1,27 @@
-// Runs five RxJS pipelines while 20,000 real flights arrive. Pass a directory, stop or kill the program at any time, and
-// start it again: it stores the same results as a run that was never interrupted.
-import assert from 'node:assert/strict'
+// Computes alerts, daily windows and a join while 20,000 real flights arrive. Kill it at any time and start it again:
+// it stores the same results as a run that was never interrupted.
 import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
-import { merge } from 'rxjs'
-import { json, openWal } from 'walrus-wal'
-import { tempDirectory } from '../support/demo.js'
+import { Readable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import { json, openStateStore, openWal } from 'walrus-wal'
 import { flights as rows } from '../support/flights.js'
 import {
-  type DailyDelay,
-  delayPerAirport,
+  alertOnDelays,
+  type Days,
   delayPerDay,
-  delayPerHundred,
   type Flight,
-  type Joined,
-  runningDelay,
-  type Total,
+  joinFlight,
+  joinWeather,
+  type Sides,
+  type Streaks,
   type Weather,
-  withWeather,
 } from './flight-pipelines.js'
 
-const [directory = tempDirectory(), count = rows.length] = process.argv.slice(2)
-
 // Flights arrive in the order in which they departed, so their scheduled times are out of order.
+const departedAt = ({ scheduled, delay }: Flight) => scheduled + delay * 60_000
 const departures = rows
-  .map(({ origin, date, delay }): Flight => {
-    const scheduled = Date.parse(`${date} UTC`)
-    return { origin, scheduled, departed: scheduled + delay * 60_000, delay }
-  })
-  .sort((a, b) => a.departed - b.departed)
-  .slice(0, Number(count))
+  .map(({ origin, date, delay }, row) => ({ id: `flight-${row}`, origin, scheduled: Date.parse(`${date} UTC`), delay }))
+  .sort((a, b) => departedAt(a) - departedAt(b))
 
 // Seattle's hourly climate normals stand in for weather reports. Their year is arbitrary.
 const normals = new URL('../data/seattle-weather-hourly-normals.csv', import.meta.resolve('vega-datasets'))
@@ -39,51 +31,41 @@ const reports = lines.map((line): Weather => {
   return { time: Date.parse(`2001${date!.slice(4)}Z`), celsius: Number(celsius) }
 })
 
-const open = <T>(name: string) => openWal(join(directory, name), { encoding: json<T>() })
+const open = <T>(name: string) => openWal(`data/flight-delays/${name}`, { encoding: json<T>() })
+
+/** Each pipeline has its own store, changelog and output. */
+async function openPipeline<State extends object>(name: string) {
+  const changelog = await open(`${name}-state`)
+  const output = await open(name)
+  return { name, changelog, output, store: await openStateStore<State>(changelog, { output }) }
+}
+
 const flights = await open<Flight>('flights')
 const weather = await open<Weather>('weather')
-const hundreds = await open<Total>('hundreds')
-const totals = await open<Total>('totals')
-const airports = await open<Total>('airports')
-const days = await open<DailyDelay>('days')
-const joined = await open<Joined>('joined')
+const alerts = await openPipeline<Streaks>('alerts')
+const days = await openPipeline<Days>('days')
+const joined = await openPipeline<Sides>('joined')
 
-// An error has no handler here, so it ends the process.
-const running = merge(
-  delayPerHundred(flights, hundreds),
-  runningDelay(flights, totals),
-  delayPerAirport(flights, airports),
-  delayPerDay(flights, days),
-  withWeather(flights, weather, joined),
-).subscribe()
+// If a step throws, this rejects and the process ends with the error.
+const running = Promise.all([
+  alerts.store.process(flights, 'alerts', alertOnDelays),
+  days.store.process(flights, 'days', delayPerDay),
+  joined.store.process(flights, 'join-flights', joinFlight),
+  joined.store.process(weather, 'join-weather', joinWeather),
+])
 
-let isStopping = false
-for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => (isStopping = true))
+// With a producer id, a second run skips what the first has stored.
+await Promise.all([
+  pipeline(Readable.from(departures), flights.writable({ producer: { id: 'flights-2001' } })),
+  pipeline(Readable.from(reports), weather.writable({ producer: { id: 'weather-2001' } })),
+])
+for (const name of ['alerts', 'days', 'join-flights']) await flights.waitForProcessed(name, flights.lastIndex)
+await weather.waitForProcessed('join-weather', weather.lastIndex)
 
-while (!isStopping && flights.lastIndex < departures.length) {
-  const batch = departures.slice(flights.lastIndex, flights.lastIndex + 170)
-  await flights.appendBatch(batch)
-  // The weather lags behind, so the join has to wait for it.
-  await weather.appendBatch(reports.slice(weather.lastIndex).filter(({ time }) => time < batch[0]!.departed))
-  // Real flights would not arrive faster than they are processed.
-  const caughtUp = Math.max(0, flights.lastIndex - 500)
-  await Promise.all([totals, airports, joined].map(out => out.waitForCommit(caughtUp)))
-  process.send?.(flights.lastIndex) // Lets a test choose when to stop the program.
+for (const { name, store, changelog, output } of [alerts, days, joined]) {
+  console.log(`${name}: ${output.lastIndex} results, ending with`, (await output.get(output.lastIndex)).data)
+  await store.close()
+  await Promise.all([changelog.close(), output.close()])
 }
-
-if (!isStopping) {
-  await weather.appendBatch(reports.slice(weather.lastIndex))
-  // A day is closed by a flight that is scheduled two hours after its end.
-  const newest = Math.max(...departures.map(({ scheduled }) => scheduled))
-  await days.waitForCommit(Math.floor((newest - Date.parse('2001-01-01T02:00Z')) / 86_400_000))
-  await hundreds.waitForCommit(Math.floor(departures.length / 100))
-  await Promise.all([totals, airports, joined].map(out => out.waitForCommit(departures.length)))
-
-  for (const [name, out] of Object.entries({ hundreds, totals, airports, days, joined }))
-    console.log(`${name}: ${out.lastIndex} results, ending with`, (await out.get(out.lastIndex)).data)
-  const totalDelay = departures.reduce((sum, { delay }) => sum + delay, 0)
-  assert.equal((await totals.get(totals.lastIndex)).data.delay, totalDelay)
-}
-
-running.unsubscribe()
-await Promise.all([flights, weather, hundreds, totals, airports, days, joined].map(log => log.close()))
+await running
+await Promise.all([flights.close(), weather.close()])

@@ -1,139 +1,129 @@
-// The pipelines of docs/guides/stream-processing.md. flight-delays.ts runs them.
-import { bufferCount, concatMap, concatWith, defer, map, NEVER, scan, switchMap } from 'rxjs'
-import type { Entry, Wal } from 'walrus-wal'
-import { appendTo, observe } from 'walrus-wal/rxjs'
+// The steps of docs/guides/stream-processing.md. flight-delays.ts runs them on real flights.
+import type { Entry, StateStore, StateTransaction, Wal } from 'walrus-wal'
 
-/** Times are in milliseconds since the Unix epoch, and `delay` is in minutes. */
-export type Flight = { origin: string; scheduled: number; departed: number; delay: number }
-/** `index` is that of the last flight that the result includes. */
-export type Total = { index: number; delay: number }
+const HOUR = 3_600_000
+const DAY = 24 * HOUR
+const startOf = (unit: number, time: number) => Math.floor(time / unit) * unit
 
-/** Emits the last result in `out`, or `initial` if there has never been one. */
-function lastResult<T>(out: Wal<T>, initial: T) {
-  return defer(async () => (out.lastIndex === 0 ? initial : (await out.get(out.lastIndex)).data))
+/** `scheduled` is in milliseconds since the Unix epoch, and `delay` is in minutes. */
+export type Flight = { id: string; origin: string; scheduled: number; delay: number }
+
+const isDeletion = ({ version = 0, firstVersion = 0 }: Entry<unknown>) => firstVersion > version
+
+function flightOf({ data }: Entry<Flight>): Flight {
+  if (typeof data.id !== 'string' || typeof data.origin !== 'string') throw new Error('Invalid id or origin')
+  if (!Number.isFinite(data.scheduled) || !Number.isFinite(data.delay)) throw new Error('Invalid time or delay')
+  return data
 }
 
-export function delayPerHundred(flights: Wal<Flight>, out: Wal<Total>) {
-  return lastResult(out, { index: 0, delay: 0 }).pipe(
-    switchMap(last => observe(flights, { from: last.index + 1 })),
-    concatWith(NEVER), // Without this, closing the input would emit a partial window.
-    bufferCount(100),
-    map(window => ({
-      index: window.at(-1)!.index,
-      delay: window.reduce((sum, { data }) => sum + data.delay, 0),
-    })),
-    appendTo(out),
-  )
+export type Streaks = Record<string, number>
+
+export function alertOnDelays(entry: Entry<Flight>, tx: StateTransaction<Streaks, { id: string }>) {
+  if (isDeletion(entry)) return
+  const { id, origin, delay } = flightOf(entry)
+  if (delay <= 15) return tx.delete(origin)
+
+  const streak = (tx.get(origin) ?? 0) + 1
+  tx.set(origin, streak)
+  if (streak === 3) tx.emit({ id }, { key: origin })
 }
 
-export function runningDelay(flights: Wal<Flight>, out: Wal<Total>) {
-  return lastResult(out, { index: 0, delay: 0 }).pipe(
-    switchMap(last =>
-      observe(flights, { from: last.index + 1 }).pipe(
-        scan((total, { index, data }) => ({ index, delay: total.delay + data.delay }), last),
-      ),
-    ),
-    appendTo(out),
-  )
-}
+const GRACE = 2 * HOUR
+type Day = { origin: string; start: number; delay: number }
+export type Days = { version: number; watermark: number; late: number; [key: `open/${string}`]: Day }
 
-export function delayPerAirport(flights: Wal<Flight>, out: Wal<Total>) {
-  async function storedDelay(key: string) {
-    const [entry] = await out.replay({ key, reverse: true, limit: 1 }).toArray()
-    return entry?.data.delay ?? 0
+export function delayPerDay(entry: Entry<Flight>, tx: StateTransaction<Days, Day>) {
+  if (isDeletion(entry)) return
+  const { origin, scheduled, delay } = flightOf(entry)
+  // One time in the far future would make every later flight late.
+  if (scheduled > entry.timestamp + DAY) throw new Error('The time is in the future')
+  const watermark = tx.get('watermark') ?? -Infinity
+  if (scheduled < watermark) return tx.set('late', (tx.get('late') ?? 0) + 1)
+
+  const start = startOf(DAY, scheduled)
+  const key = `open/${start}/${origin}` as const
+  tx.set(key, { origin, start, delay: (tx.get(key)?.delay ?? 0) + delay })
+
+  const next = startOf(DAY, scheduled - GRACE)
+  if (next <= watermark) return
+  tx.set('watermark', next)
+  for (const key of tx.keys('open/')) {
+    const day = tx.get(key)!
+    if (day.start + DAY > next) continue
+    tx.emit(day, { key: day.origin })
+    tx.delete(key)
   }
-
-  return lastResult(out, { index: 0, delay: 0 }).pipe(
-    switchMap(last => {
-      // Never evict a key: its newest result may not be committed yet.
-      const delays = new Map<string, number>()
-
-      async function project({ index, data }: Entry<Flight>) {
-        const key = data.origin
-        const delay = (delays.get(key) ?? (await storedDelay(key))) + data.delay
-        delays.set(key, delay)
-        return { key, data: { index, delay } }
-      }
-      return observe(flights, { from: last.index + 1, project })
-    }),
-    appendTo(out, { input: 'entry' }),
-  )
 }
 
-const DAY = 24 * 3_600_000
-const GRACE = 2 * 3_600_000
-const startOfDay = (time: number) => time - (time % DAY)
+export type Seen = { sweptAt: number; [key: `seen/${string}`]: number }
 
-/** `from` is the index of the oldest flight in an open window. */
-export type DailyDelay = { day: number; delay: number; from: number; watermark: number }
+export function dropDuplicates(entry: Entry<Flight>, tx: StateTransaction<Seen, Flight>) {
+  if (isDeletion(entry)) return
+  const flight = flightOf(entry)
+  if (tx.has(`seen/${flight.id}`)) return
+  tx.set(`seen/${flight.id}`, entry.timestamp)
+  tx.emit(flight)
 
-export function delayPerDay(flights: Wal<Flight>, out: Wal<DailyDelay>) {
-  return lastResult(out, { day: 0, delay: 0, from: 1, watermark: 0 }).pipe(
-    switchMap(last => {
-      let { watermark } = last
-      let open: Entry<Flight>[] = []
+  // A sweep visits every id, so run it only once an hour.
+  if (entry.timestamp < (tx.get('sweptAt') ?? 0) + HOUR) return
+  tx.set('sweptAt', entry.timestamp)
+  for (const [key, seenAt] of tx.entries('seen/')) {
+    if (seenAt < entry.timestamp - DAY) tx.delete(key)
+  }
+}
 
-      /** Returns the results of the days that this flight closes. */
-      function add(flight: Entry<Flight>): DailyDelay[] {
-        // The flight is late, or a restart has read it again after its day was stored.
-        if (flight.data.scheduled < watermark) return []
-        open.push(flight)
+type LastHeard = Record<string, number>
+type Silence = { origin: string; since: number }
 
-        const next = startOfDay(flight.data.scheduled - GRACE)
-        if (next <= watermark) return []
-        watermark = next
+export function noteActivity(entry: Entry<Flight>, tx: StateTransaction<LastHeard, Silence>) {
+  if (!isDeletion(entry)) tx.set(flightOf(entry).origin, entry.timestamp)
+}
 
-        const delays = new Map<number, number>()
-        for (const { data } of open) {
-          const day = startOfDay(data.scheduled)
-          if (day < watermark) delays.set(day, (delays.get(day) ?? 0) + data.delay)
-        }
-        open = open.filter(({ data }) => data.scheduled >= watermark)
-        return Array.from(delays, ([day, delay]) => ({ day, delay, from: open[0]!.index, watermark }))
-      }
-      return observe(flights, { from: last.from }).pipe(map(add))
-    }),
-    appendTo(out, { input: 'batch' }),
-  )
+/** Call this from a timer, after `store.process(flights, 'activity', noteActivity)` has started. */
+export async function reportSilence(store: StateStore<LastHeard, Silence>, flights: Wal<Flight>) {
+  const now = Date.now()
+  await flights.waitForProcessed('activity', flights.lastIndex)
+  await store.update(tx => {
+    for (const [origin, since] of tx.entries()) {
+      if (now - since < HOUR) continue
+      tx.emit({ origin, since })
+      tx.delete(origin) // Reports each silence once.
+    }
+  })
 }
 
 export type Weather = { time: number; celsius: number }
-export type Joined = { index: number; weatherIndex: number; celsius: number }
+export type Sides = { [key: `weather/${string}`]: number; [key: `waiting/${string}`]: string }
+type Join = StateTransaction<Sides, { id: string; celsius: number }>
 
-export function withWeather(flights: Wal<Flight>, weather: Wal<Weather>, out: Wal<Joined>) {
-  async function reportAt(index: number) {
-    await weather.waitForCommit(index)
-    return (await weather.get(index)).data
-  }
-
-  return lastResult(out, { index: 0, weatherIndex: 1, celsius: 0 }).pipe(
-    switchMap(last => {
-      let { weatherIndex } = last
-
-      async function project({ index, data }: Entry<Flight>) {
-        // Only a report from after the departure proves that the one before it is the right one.
-        while ((await reportAt(weatherIndex + 1)).time <= data.departed) weatherIndex++
-        const { celsius } = await reportAt(weatherIndex)
-        return { index, weatherIndex, celsius }
-      }
-      return observe(flights, { from: last.index + 1, project })
-    }),
-    appendTo(out),
-  )
+export function joinFlight(entry: Entry<Flight>, tx: Join) {
+  if (isDeletion(entry)) return
+  const { id, scheduled } = flightOf(entry)
+  const hour = startOf(HOUR, scheduled)
+  const celsius = tx.get(`weather/${hour}`)
+  if (celsius === undefined) tx.set(`waiting/${hour}/${entry.index}`, id)
+  else tx.emit({ id, celsius })
 }
 
-export function checkedDelay(flights: Wal<Flight>, out: Wal<Total & { id: string }>) {
-  return lastResult(out, { index: 0, delay: 0, id: '' }).pipe(
-    concatMap(async ({ id, ...last }) => {
-      if (last.index === 0 || id === (await flights.entryId(last.index))) return last
-      throw new Error('The input has changed. Compute the results again into a new log.')
-    }),
-    switchMap(last =>
-      observe(flights, { from: last.index + 1 }).pipe(
-        scan((total, { index, data }) => ({ index, delay: total.delay + data.delay }), last),
-      ),
-    ),
-    concatMap(async total => ({ ...total, id: await flights.entryId(total.index) })),
-    appendTo(out),
-  )
+export function joinWeather(entry: Entry<Weather>, tx: Join) {
+  if (isDeletion(entry)) return
+  const { time, celsius } = entry.data
+  if (!Number.isFinite(time) || !Number.isFinite(celsius)) throw new Error('Invalid time or temperature')
+  const hour = startOf(HOUR, time)
+  if (tx.has(`weather/${hour}`)) return // Otherwise a result would depend on which input is ahead.
+
+  tx.set(`weather/${hour}`, celsius)
+  for (const [key, id] of tx.entries(`waiting/${hour}/`)) {
+    tx.emit({ id, celsius })
+    tx.delete(key)
+  }
+}
+
+/** Await this at each start, before `process()` with a step that counts seconds. */
+export function convertToSeconds(store: StateStore<Days, Day>) {
+  return store.update(tx => {
+    if ((tx.get('version') ?? 1) >= 2) return
+    for (const [key, day] of tx.entries('open/')) tx.set(key, { ...day, delay: day.delay * 60 })
+    tx.set('version', 2)
+  })
 }

@@ -26,7 +26,8 @@ const STANDALONE: Record<string, RegExp> = {
   'projections/sqlite-view': /^apples 10\nbread 2$/m,
   'exactly-once-ingestion/import-flights': /^skipped 20000 and appended 0\n$/,
   'exactly-once-ingestion/payment-inbox': /^(pay-\d duplicate\n){3}$/,
-  'durable-in-memory-state/sessions': /every key has its last value/,
+  'durable-in-memory-state/sessions': /^ada has 4 visits\n$/,
+  'durable-in-memory-state/search-index': /^note-1,note-2\n$/,
   'event-sourced-service/accounts': /^2 of 3 .*\n{ balance: 0, version: 6 }\n$/,
   'integrations/emmett': /^Confirmed now: nobody\nAt the table: \w+, \w+, \w+\n$/,
   'integrations/yjs': /^(Opened at .*\n){2}\n$/,
@@ -159,7 +160,7 @@ it('support/sink accepts and prints a request', async () => {
 
 it.each([
   ['projections/postgres-view.ts', 'projections.md'],
-  ['durable-in-memory-state/key-value-store.ts', 'durable-in-memory-state.md'],
+  ['durable-in-memory-state/search-index.ts', 'durable-in-memory-state.md'],
 ])('prints the tested %s unchanged in %s', (file, page) => {
   const example = readFileSync(fromRoot('examples', file), 'utf8')
   expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))
@@ -169,5 +170,6 @@ it('prints the tested flight-pipelines.ts unchanged in stream-processing.md', ()
   const example = readFileSync(fromRoot('examples/stream-processing/flight-pipelines.ts'), 'utf8')
   const guide = readFileSync(fromRoot('docs/guides/stream-processing.md'), 'utf8')
   const blocks = Array.from(guide.matchAll(/```ts[^\n]*\n(.*?)```/gs), ([, code]) => code!)
-  expect(blocks.filter(code => !code.includes('openWal(')).join('\n')).toBe(example.slice(example.indexOf('import ')))
+  const steps = blocks.slice(blocks.findIndex(code => code.includes('type Flight')))
+  expect(steps.join('\n')).toBe(example.slice(example.indexOf('import ')))
 })
