@@ -68,8 +68,7 @@ it('stores each result once through kills', async () => {
 
   const cwd = workingDirectory()
   const run = (...args: string[]) => runNode(args, { cwd, timeoutMs: 100_000 })
-  for (const victim of VICTIMS)
-    expect(await run(sabotaged, victim), victim).toEqual({ ended: 'SIGKILL', output: '' })
+  for (const victim of VICTIMS) expect(await run(sabotaged, victim), victim).toEqual({ ended: 'SIGKILL', output: '' })
   const { ended, output } = await run(program)
   expect(ended, output).toBe(0)
 
