@@ -1,0 +1,66 @@
+import { once } from 'node:events'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
+import promClient from 'prom-client'
+import { expect, it, onTestFinished } from 'vitest'
+import { inspectWal } from '../../src/admin/index.js'
+import { health } from '../../src/index.js'
+import { inspectorFor } from '../../src/inspector-server/index.js'
+import { exportTo } from '../../src/telemetry/prometheus.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
+import { walError } from '../helpers/waiting.js'
+import { catchUp, increment, type Log, logAt, memoryLog, setUp, storeOn } from './helpers.js'
+
+function metricsOf(log: Log): Promise<string> {
+  const registry = new promClient.Registry()
+  onTestFinished(exportTo(log, registry, promClient))
+  return registry.metrics()
+}
+
+async function inspectorStateOf(log: Log): Promise<unknown> {
+  const inspector = inspectorFor(log, { token: false })
+  const server = createServer(inspector).listen(0, '127.0.0.1')
+  onTestFinished(() => {
+    server.close().closeAllConnections()
+    return inspector.close()
+  })
+  await once(server, 'listening')
+  return (await fetch(`http://127.0.0.1:${(server.address() as AddressInfo).port}/api/state`)).json()
+}
+
+it('shows a failed step in health(), the metrics and the inspector, until a run succeeds', async () => {
+  const { store, input } = await setUp(10)
+  await expect(catchUp(store, input, ({ index }) => expect(index).not.toBe(7))).rejects.toThrow()
+  for (const each of [store, input]) expect(health(each).reasons).toEqual([expect.stringContaining('at entry 7')])
+  expect(await metricsOf(input)).toMatch(/^walrus_consumer_lag_entries\{.*"job".*\} 4$/m)
+  expect(await inspectorStateOf(input)).toMatchObject({ consumers: [{ name: 'job', state: 'stopped', lagEntries: 4 }] })
+
+  await catchUp(store, input)
+  expect(health(store)).toEqual({ ok: true, status: 'open', reasons: [] })
+})
+
+it('logs the failure of a store, and fails the health of all its logs until it is closed', async () => {
+  const { logger, lines } = fakeLogger()
+  const [input, changelog, output] = [await memoryLog(), await memoryLog({ logger }), await memoryLog()]
+  const store = await storeOn(changelog, output)
+  await catchUp(store, input)
+  await changelog.append('foreign')
+  await walError(store.update(increment), 'WAL_MISMATCH')
+
+  const all = [store, input, changelog, output]
+  for (const each of all) expect(health(each)).toMatchObject({ ok: false, reasons: [expect.stringMatching(/failed/)] })
+  expect(lines.filter(({ level }) => level === 'error')).toMatchObject([{ message: 'state store failed' }])
+  await store.close()
+  expect(all.map(each => health(each).ok)).toEqual([false, true, true, true])
+})
+
+it('reports no lag for the checkpoint that holds the changelog', async () => {
+  const fileSystem = new SimulatedFileSystem()
+  const changelog = await logAt(fileSystem, '/state')
+  await (await storeOn(changelog)).update(increment)
+  const consumers = [{ name: 'walrus-state', state: 'idle', lagEntries: 0 }]
+  expect(changelog.consumers()).toMatchObject(consumers)
+  expect(await inspectWal('/state', { fileSystem })).toMatchObject({ consumers })
+  expect(await metricsOf(changelog)).toMatch(/^walrus_consumer_lag_entries\{.*\} 0$/m)
+})

@@ -1,0 +1,65 @@
+import { expectTypeOf, it } from 'vitest'
+import { json, openStateStore } from '../../src/index.js'
+import { openMemoryWal } from '../../src/testing/index.js'
+import { closeAfterTest, memoryLog } from '../state-store/helpers.js'
+
+type Json = string | number | Json[] | { [key: string]: Json }
+interface Session {
+  pages: string[]
+  span: [number, number]
+}
+interface FrozenSession {
+  readonly pages: readonly string[]
+  readonly span: readonly [number, number]
+}
+interface State {
+  watermark?: number
+  settings: Json
+  [key: `open/${string}`]: Session
+  [key: `seen/${number}`]: boolean
+}
+
+const sessions = async () => closeAfterTest(await openMemoryWal({ encoding: json<Session>() }))
+
+it('gives each key and prefix the type of its values', async () => {
+  const store = await openStateStore<State, Session>(await memoryLog(), { output: await sessions() })
+  const user = String('ada')
+  expectTypeOf(store.get('watermark')).toEqualTypeOf<number | undefined>()
+  expectTypeOf(store.get(`open/${user}`)).toEqualTypeOf<FrozenSession | undefined>()
+  expectTypeOf(store.entries('seen/')).toEqualTypeOf<[`seen/${number}`, boolean][]>()
+  expectTypeOf(store.entries('water')).toEqualTypeOf<['watermark', number][]>()
+  expectTypeOf(store.keys(`open/${user}/`)).toEqualTypeOf<`open/${string}`[]>()
+  expectTypeOf(store.keys('open/ada')).toEqualTypeOf<`open/${string}`[]>()
+  expectTypeOf(store.keys()).toEqualTypeOf<(keyof State)[]>()
+
+  await store.update(tx => {
+    tx.set('settings', [{ nested: [tx.get('settings') ?? 1] }])
+    for (const [key, session] of tx.entries('open/')) {
+      tx.emit(session)
+      tx.set(key, { ...session, pages: [...session.pages, '/'] })
+      // @ts-expect-error Values are frozen.
+      session.pages.push('/')
+      // @ts-expect-error This key holds a number.
+      tx.set('watermark', session)
+      // @ts-expect-error The key is misspelled.
+      tx.delete('watermak')
+    }
+  })
+})
+
+it('takes one type for all values, also beside a typed output', async () => {
+  const store = await openStateStore<Record<string, number>>(await memoryLog(), { output: await sessions() })
+  expectTypeOf(store.entries('any/')).toEqualTypeOf<[string, number][]>()
+  expectTypeOf(await store.update(tx => tx.get(String('key')))).toEqualTypeOf<number | undefined>()
+})
+
+it('infers entries and results without type arguments', async () => {
+  const store = await openStateStore(await memoryLog(), { output: await sessions() })
+  const running = store.process(await sessions(), 'job', ({ data }, tx) => {
+    expectTypeOf(data).toEqualTypeOf<Session>()
+    tx.set('n', (tx.get('n') ?? 0) + 1)
+    // @ts-expect-error The output holds sessions.
+    tx.emit(1)
+  })
+  await Promise.all([store.close(), running])
+})
