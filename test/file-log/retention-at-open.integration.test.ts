@@ -8,6 +8,7 @@ import { backupWal, copyWal, repairWal } from '../../src/admin/index.js'
 import { toBlockEnd } from '../../src/file-system/block.js'
 import type { Wal, WalOptions } from '../../src/index.js'
 import { directoryStore, restoreWal, shipWal } from '../../src/ship/index.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { type Clock, systemClock } from '../../src/util/clock.js'
 import { openLog } from '../helpers/open-log.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
@@ -153,4 +154,40 @@ describe('opening a log that is within its limits changes no entry', () => {
       expect(await contentsOf(reopened).finally(() => reopened.close())).toEqual(expected)
     },
   )
+})
+
+it.each(Object.keys(ORIGINS))('maxSegments counts no more segments after %s and a write', async origin => {
+  const root = tempDirectory('retention')
+  onTestFinished(() => rmSync(root, { recursive: true, force: true }))
+  const options = { retention: { maxSegments: 1 } }
+  const source = await openLog(join(root, 'source'), options)
+  await source.append('first')
+  // This seals the segment early, so the next one counts as part of it.
+  await source.append('erased', { key: 'a' })
+  await source.append('', { key: 'a', deletes: 'key' })
+  await source.compact()
+  await source.append('second')
+  expect(source.segments()).toHaveLength(2)
+  await ORIGINS[origin]!(source, join(root, 'target'), options).finally(() => source.close())
+
+  const wal = await openLog(join(root, 'target'), { ...options, clock: fastClock() })
+  await wal.append('third')
+  await sleep(50)
+  await wal.close()
+  expect(wal.firstIndex).toBe(1)
+})
+
+it('a restored NDJSON log counts no more segments after a restart', async () => {
+  const fs = new SimulatedFileSystem()
+  const options = { format: 'ndjson', retention: { maxSegments: 1 } } as const
+  await using source = await openLog(fs, options)
+  await source.append('first')
+  await source.backup('/copy')
+
+  for (const data of ['second', 'third']) {
+    await using wal = await openLog(fs, { ...options, directory: '/copy', clock: fastClock() })
+    await wal.append(data)
+    await sleep(50)
+    expect(wal.firstIndex).toBe(1)
+  }
 })

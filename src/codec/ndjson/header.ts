@@ -93,6 +93,7 @@ function toHeader(parsed: Parsed): SegmentHeader {
       minTimestamp: predecessor.minTimestamp ?? Infinity,
       maxTimestamp: predecessor.maxTimestamp ?? -Infinity,
     },
+    isContinuation: parsed.isContinuation,
     producers: parsed.producers,
     hasKeys: parsed.hasKeys,
   }
