@@ -59,12 +59,15 @@ describe.each(FORMATS)('key versions and producers (%s)', format => {
     for (const directory of ['/online', '/offline']) await expectContinues(await fixture.open({ directory }))
   })
 
-  it('exclude the unsynced entries that a backup leaves out', async () => {
+  it('include the unsynced entries in a backup', async () => {
     const fixture = new ArchiveFixture()
     const wal = await fixture.open({ format, sync: 'never' })
     await writeHistory(wal)
     await wal.append('unsynced', { key: 'even', producer: { id: 'busy', sequence: 13 } })
-    await expectContinues(await fixture.open({ directory: (await wal.backup('/backup')).directory }))
+    const copy = await fixture.open({ directory: (await wal.backup('/backup')).directory })
+    expect(await sequences(copy)).toEqual({ ...FINAL, busy: 13 })
+    await copy.truncateAfter(12)
+    await expectContinues(copy)
   })
 
   it('are restored from an archive as of the chosen index', async () => {
