@@ -1,6 +1,7 @@
 // The receiving side of AppendEntries (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm",
 // figure 2). Messages can be duplicated or reordered, so it truncates only at the first entry whose term conflicts.
 // Keep the default `sync: 'always'`, because a Raft node must not forget an entry that it has acknowledged.
+import { mkdtempSync } from 'node:fs'
 import { json, openWal, text } from 'walrus-wal'
 
 interface Message {
@@ -84,8 +85,8 @@ export async function openFollower(directory: string, startIndex = 1) {
 }
 
 // Usage
-// The entries up to 100 are in a snapshot.
-const follower = await openFollower('raft', 101)
+// Each run plays a new node, whose entries up to 100 are in a snapshot. A real node must always reopen its directory.
+const follower = await openFollower(`${mkdtempSync('raft-')}/log`, 101)
 
 const one = { term: 1, previous: { index: 100, term: 1 }, entries: [{ data: 'x = 1', term: 1 }] }
 const two = { term: 1, previous: { index: 101, term: 1 }, entries: [{ data: 'y = 2', term: 1 }] }

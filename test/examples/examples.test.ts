@@ -120,6 +120,12 @@ it.for([
   expect(await run(name, cwd)).toMatch(rebuilt)
 })
 
+it.each(['recipes/encryption', 'recipes/raft'])('%s starts afresh on a second run', async name => {
+  const cwd = workingDirectory()
+  const first = await run(name, cwd)
+  expect(await run(name, cwd)).toBe(first)
+})
+
 it('4-projection writes the last status of each parcel', async () => {
   const cwd = workingDirectory()
   await run('4-projection', cwd)
