@@ -178,11 +178,14 @@ describe('an inline ownership check', () => {
 
   it('lets the event loop run in a loop of sync()', async () => {
     const { wal, checks } = await openChecked()
-    for (let i = 0; i < 10; i++) {
-      const order: string[] = []
-      await Promise.all([nextTurn().then(() => order.push('event loop')), wal.sync().then(() => order.push('sync'))])
-      expect(order).toEqual(['event loop', 'sync'])
-    }
+    // The write queue starts in a new turn, but then keeps running if each call directly follows the previous one.
+    await wal.sync()
+    let hasTurned = false
+    setImmediate(() => {
+      hasTurned = true
+    })
+    for (let i = 0; i < 10; i++) await wal.sync()
+    expect(hasTurned).toBe(true)
     expect(new Set(checks)).toEqual(new Set(['inline']))
   })
 
