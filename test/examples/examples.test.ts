@@ -4,6 +4,7 @@ import { cpSync, readdirSync, readFileSync, rmSync } from 'node:fs'
 import { join, posix } from 'node:path'
 import { stripVTControlCharacters } from 'node:util'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
+import { json, openWal } from 'walrus-wal'
 import { HAS_SQLITE } from '../helpers/platform.js'
 import { missingLines } from '../helpers/printed.js'
 import { runNode } from '../helpers/process.js'
@@ -124,6 +125,15 @@ it.each(['recipes/encryption', 'recipes/raft'])('%s starts afresh on a second ru
   const cwd = workingDirectory()
   const first = await run(name, cwd)
   expect(await run(name, cwd)).toBe(first)
+})
+
+it.runIf(HAS_SQLITE)('projections/sqlite-view does not count a deletion as a sale', async () => {
+  const cwd = workingDirectory()
+  const wal = await openWal(join(cwd, 'data/sales'), { encoding: json() })
+  await wal.append({ product: 'apples', quantity: 1 }, { key: 'customer-7' })
+  await wal.deleteKey('customer-7', { type: 'Erased' })
+  await wal.close()
+  expect(await run('projections/sqlite-view', cwd)).toContain('apples 6\nbread 1\n')
 })
 
 it('4-projection writes the last status of each parcel', async () => {
