@@ -14,12 +14,14 @@ export interface Projection<T> {
 
 /** Runs until `signal` aborts, through any outage. Rejects at a bad entry, or if the view does not match the log. */
 export async function project<T>(consumer: WalConsumer<T>, projection: Projection<T>): Promise<void> {
+  let isReported = false
   while (!projection.signal.aborted) {
     const db = new pg.Client({
       connectionString: projection.url,
       keepAlive: true,
       keepAliveInitialDelayMillis: 10_000,
       connectionTimeoutMillis: 10_000,
+      statement_timeout: 50_000, // Otherwise each attempt that waits for a lock leaves a session on the server.
       query_timeout: 60_000,
       idle_in_transaction_session_timeout: 30_000, // Frees the locks of an instance that hangs.
     })
@@ -27,9 +29,11 @@ export async function project<T>(consumer: WalConsumer<T>, projection: Projectio
     const lost = new AbortController()
     db.on('error', error => lost.abort(error))
 
+    let failure: unknown
     try {
       await db.connect().catch(error => lost.abort(error))
       lost.signal.throwIfAborted()
+      isReported = false
       await follow(db, consumer, { ...projection, signal: AbortSignal.any([projection.signal, lost.signal]) })
       lost.signal.throwIfAborted()
       return
@@ -37,10 +41,23 @@ export async function project<T>(consumer: WalConsumer<T>, projection: Projectio
       if (projection.signal.aborted) return
       if (!lost.signal.aborted && !(await isTemporary(db, error))) throw error
       console.error(`projection ${consumer.name} will reconnect:`, error)
+      failure = error
     } finally {
       await db.end()
     }
-    await sleep(1000)
+    const backoff = sleep(1000)
+    if (!isReported) isReported = await reportOutage(consumer, failure)
+    await backoff
+  }
+}
+
+/** health() ignores a consumer that is not running. If an entry waits, this stops it with `error` and returns true. */
+async function reportOutage<T>(consumer: WalConsumer<T>, error: unknown): Promise<boolean> {
+  try {
+    await consumer.run(() => Promise.reject(error), { signal: AbortSignal.timeout(1000) })
+    return false
+  } catch {
+    return true
   }
 }
 
@@ -92,6 +109,7 @@ async function follow<T>(db: pg.Client, consumer: WalConsumer<T>, { schema, appl
 }
 
 async function isTemporary(db: pg.Client, error: unknown): Promise<boolean> {
+  if (Object(error).message === 'Query read timeout') return true // pg gives the error of query_timeout no code.
   try {
     await db.query('ROLLBACK')
   } catch {
