@@ -11,7 +11,9 @@ export type Flight = { id: string; origin: string; scheduled: number; delay: num
 const isDeletion = ({ version = 0, firstVersion = 0 }: Entry<unknown>) => firstVersion > version
 
 function flightOf({ data }: Entry<Flight>): Flight {
-  if (typeof data.id !== 'string' || typeof data.origin !== 'string') throw new Error('Invalid id or origin')
+  if (typeof data.id !== 'string' || data.id === '') throw new Error('Invalid id')
+  // The origin becomes a result's key, which must not be empty or too long.
+  if (typeof data.origin !== 'string' || !/^\w{3,4}$/.test(data.origin)) throw new Error('Invalid origin')
   if (!Number.isFinite(data.scheduled) || !Number.isFinite(data.delay)) throw new Error('Invalid time or delay')
   return data
 }
@@ -35,8 +37,8 @@ export type Days = { version: number; watermark: number; late: number; [key: `op
 export function delayPerDay(entry: Entry<Flight>, tx: StateTransaction<Days, Day>) {
   if (isDeletion(entry)) return
   const { origin, scheduled, delay } = flightOf(entry)
-  // One time in the far future would make every later flight late.
-  if (scheduled > entry.timestamp + DAY) throw new Error('The time is in the future')
+  // A time further ahead could close a day that has not ended, and make its remaining flights late.
+  if (scheduled > entry.timestamp + GRACE) throw new Error('The time is in the future')
   const watermark = tx.get('watermark') ?? -Infinity
   if (scheduled < watermark) return tx.set('late', (tx.get('late') ?? 0) + 1)
 

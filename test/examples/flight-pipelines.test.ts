@@ -102,6 +102,23 @@ describe('event-time windows', () => {
     expect(store.get('late')).toBe(2)
   })
 
+  it('stops at a time that would close the current day early', async () => {
+    const { flights, dailyDelays } = await setup()
+    await flights.append(flight(6), { timestamp: 5 * HOUR })
+    const index = await flights.append(flight(26), { timestamp: 5 * HOUR })
+    await expect(dailyDelays()).rejects.toMatchObject({ index, message: expect.stringContaining('in the future') })
+  })
+
+  it.each([{ origin: '' }, { origin: 'X'.repeat(70_000) }, { id: '' }])(
+    'stops at an unusable origin or id before it reaches the state (%#)',
+    async invalid => {
+      const { flights, dailyDelays } = await setup()
+      const index = await flights.append(flight(1, invalid))
+      await flights.append(flight(30))
+      await expect(dailyDelays()).rejects.toMatchObject({ index })
+    },
+  )
+
   it('converts the open days once', async () => {
     const { flights, dailyDelays, openStore } = await setup()
     await flights.appendBatch(hourly(0, 3))
