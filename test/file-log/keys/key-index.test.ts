@@ -158,12 +158,13 @@ it('completes concurrent producer lookups that scan different segments', async (
   expect([sequence, await copy.lastSequence('p')]).toEqual([80n, 39n])
 })
 
-it('close() ends a bounded key tail while another key tail is waiting', async () => {
+it('close() fails a bounded key tail while another key tail is waiting', async () => {
   const wal = await openLog()
-  const tails = [wal.tail({ key: 'a', to: 100 }).toArray(), wal.tail({ key: 'b' }).toArray()]
+  const bounded = wal.tail({ key: 'a', to: 100 })
+  const reads = [bounded.next(), bounded.next().catch(error => error.code), wal.tail({ key: 'b' }).toArray()]
   await wal.append('x', { key: 'a' })
   await wal.close()
-  expect((await Promise.all(tails)).map(({ length }) => length)).toEqual([1, 0])
+  expect(await Promise.all(reads)).toMatchObject([{ value: { index: 1 } }, 'WAL_CLOSED', []])
 })
 
 it('copyWal() builds the key tables of the destination', async () => {
