@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import type { Progress } from '../../src/index.js'
-import { objectName } from '../../src/ship/archive.js'
+import { Archive, objectName } from '../../src/ship/archive.js'
 import { pruneArchive, restoreWal, verifyArchive } from '../../src/ship/index.js'
 import { ArchiveFixture, DAY_MS, everyChange, expectSameLog, fill, readAll, shipEach, shippedLog } from './fixture.js'
 import { MemoryStore } from './memory-store.js'
@@ -313,6 +313,12 @@ it('restores what a concurrent run has finished beyond its checkpoint', async ()
   await expect.poll(() => sent).toEqual([2, 4])
   await hooks.drain()
   await shipEach(wal, shipper, 1)
+
+  // Existing archives have the hint under this name.
+  const archive = new Archive(fixture.store, { clock: fixture.clock })
+  await archive.refresh()
+  const { consumers } = await archive.newestPoint()
+  expect(consumers).toMatchObject([['hooks', { ahead: { position: { index: 4 }, heads: [1] } }]])
 
   await using resumed = (await fixture.restored()).consumer('hooks')
   void resumed.run(([entry]) => sent.push(entry!.index), options)
