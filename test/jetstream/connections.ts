@@ -80,10 +80,12 @@ export class Gate {
   }
 }
 
-/** Connects through a TCP proxy. After disconnect(), the client reconnects by itself. */
+/** Connects through a TCP proxy. After disconnect(), the client reconnects by itself, unless `link.isDown`. */
 export async function connectThroughProxy(server: NatsServer) {
   const sockets: Socket[] = []
+  const link = { isDown: false }
   const proxy = createServer({ noDelay: true }, client => {
+    if (link.isDown) return void client.destroy()
     const upstream = connect({ port: server.port, host: '127.0.0.1', noDelay: true })
     sockets.push(
       client.on('error', () => {}),
@@ -102,5 +104,5 @@ export async function connectThroughProxy(server: NatsServer) {
     proxy.close()
     disconnect()
   })
-  return { connection, disconnect }
+  return { connection, disconnect, link }
 }
