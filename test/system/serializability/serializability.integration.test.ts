@@ -1,6 +1,9 @@
 // Checks commands for strict serializability with Porcupine. HISTORY_SECONDS sets the length of each run with faults.
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { assertBuildIsFresh } from '../../helpers/project.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 import { IS_SOAK } from '../../helpers/tier.js'
 import { check, MODES, type Operation, recordHistory } from './history.js'
 
@@ -18,11 +21,19 @@ describe.each(MODES)('%s', mode => {
   const isJetStream = mode === 'call() over JetStream'
 
   async function recordAndCheck() {
-    const { history, errorCounts, faultCounts, crashes } = await recordHistory({ mode, seconds: seconds / rounds })
+    const recorded = await recordHistory({ mode, seconds: seconds / rounds })
+    const { history, errorCounts, faultCounts, crashes } = recorded
     const verdict = check(history)
     const unknown = history.filter(({ isUnknown }) => isUnknown).length
     const summary = JSON.stringify({ mode, commands: history.length, unknown, faultCounts, errorCounts, verdict })
     if (IS_SOAK) process.stdout.write(`${summary}\n`)
+
+    // A run cannot be repeated, so its history is the only evidence.
+    if (verdict.illegal.length > 0) {
+      const path = join(tempDirectory('illegal-history'), 'history.json')
+      writeFileSync(path, JSON.stringify({ verdict, ...recorded }))
+      process.stdout.write(`The history is saved in ${path}\n`)
+    }
 
     expect(verdict, summary).toMatchObject({ illegal: [], undecided: [] })
     expect(crashes).toEqual([])
