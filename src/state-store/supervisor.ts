@@ -3,6 +3,7 @@ import { type AttachedStateStore, attachedStateStores, internalsOf } from '../co
 import type { HealthReport, ReadableWal } from '../core/types.js'
 import { health } from '../telemetry/health.js'
 import { onAbort } from '../util/abort.js'
+import { deferred } from '../util/waiters.js'
 import { type Changelog, changedByOthers } from './changelog.js'
 import type { Output } from './output.js'
 import type { StoreLog } from './store-log.js'
@@ -13,6 +14,7 @@ export class Supervisor implements AttachedStateStore {
   readonly #logs: readonly StoreLog[]
   readonly #inputs = new Set<ReadableWal<unknown>>()
   readonly #cleanups: (() => void)[] = []
+  readonly #fullListeners = new Set<(error: WalError) => void>()
   readonly #failed = new AbortController()
   #isServing = false
 
@@ -22,15 +24,18 @@ export class Supervisor implements AttachedStateStore {
     this.#logs = output === undefined ? [changelog] : [changelog, output]
     for (const { wal } of this.#logs) assertUnclaimed(wal)
 
+    const onPause = ({ error }: { error: WalError }) => {
+      for (const log of this.#logs) log.checkSpace()
+      for (const listener of this.#fullListeners) listener(error)
+    }
     for (const { wal, log } of this.#logs) {
       attachedStateStores(wal).add(this)
+      wal.on('pause', onPause)
+      this.#cleanups.push(() => wal.off('pause', onPause))
       // Another process can now take the log over, so even reads would be stale.
       this.#cleanups.push(log.onEnd(error => this.fail(error ?? closedFirst(log.name))))
     }
     this.#cleanups.push(changelog.log.onTailTruncation(() => this.fail(changedByOthers(changelog.log.name))))
-    this.onFull(() => {
-      for (const log of this.#logs) log.checkSpace()
-    })
   }
 
   /** Also recognizes a follower or a shared log on the same files. */
@@ -57,11 +62,20 @@ export class Supervisor implements AttachedStateStore {
   }
 
   onFull(listener: (error: WalError) => void): void {
-    const onPause = ({ error }: { error: WalError }) => listener(error)
-    for (const { wal } of this.#logs) {
-      wal.on('pause', onPause)
-      this.#cleanups.push(() => wal.off('pause', onPause))
-    }
+    this.#fullListeners.add(listener)
+  }
+
+  /** Resolves when `work` does, or as soon as a log is full. `work` must not reject. */
+  async waitUnlessFull(work: Promise<unknown>): Promise<void> {
+    if (this.#isFull) return
+    const full = deferred<WalError>()
+    this.onFull(full.resolve)
+    await Promise.race([work, full.promise])
+    this.#fullListeners.delete(full.resolve)
+  }
+
+  get #isFull(): boolean {
+    return this.#logs.some(({ log }) => log.status === 'paused')
   }
 
   // ---- failure
@@ -117,8 +131,7 @@ export class Supervisor implements AttachedStateStore {
     const reasons = this.#attachedLogs
       .filter(({ status }) => status !== 'closed')
       .flatMap(wal => health(wal).reasons.map(reason => `${wal.directory}: ${reason}`))
-    const isPaused = this.#logs.some(({ log }) => log.status === 'paused')
-    return { ok: reasons.length === 0, status: isPaused ? 'paused' : 'open', reasons }
+    return { ok: reasons.length === 0, status: this.#isFull ? 'paused' : 'open', reasons }
   }
 
   get #attachedLogs(): ReadableWal<unknown>[] {
