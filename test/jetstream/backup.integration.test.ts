@@ -1,16 +1,19 @@
-import { rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { afterAll, expect, it, onTestFinished, vi } from 'vitest'
 import { json, text } from '../../src/codec/encodings/encoding.js'
+import { internalsOf } from '../../src/core/internals.js'
+import { originIndex } from '../../src/core/position.js'
 import type { Entry } from '../../src/core/types.js'
 import { openJetStreamWal } from '../../src/jetstream/open.js'
+import { directoryStore, restoreWal, shipWal } from '../../src/ship/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { walError } from '../helpers/waiting.js'
 import { appendEach, collectData } from '../system/contract/fixture.js'
 import { Gate, intercept } from './connections.js'
-import { eventually, openWriter, startServer, uniqueName } from './helpers.js'
+import { eventually, openWriter, snapshotStream, startServer, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
@@ -76,6 +79,67 @@ it('preserves entry ids across writer restarts, and gives later entries of the b
   expect(await copy.verify()).toMatchObject({ ok: true })
 })
 
+it.each([
+  ['all entries', 10],
+  ['a head truncated inside an epoch', 11],
+  ['a head truncated between epochs', 12],
+  ['no entries left', 16],
+])('resumes from positions of a source with idle writers and %s', async (_, firstIndex) => {
+  const name = uniqueName()
+  const ids = new Map<number, string>()
+  let wal = await openWriter(nats.nc, name, { startIndex: 10 })
+  for (const count of [2, 0, 0, 3, 0, 1, 0]) {
+    wal = await openWriter(nats.nc, name)
+    for (let i = 0; i < count; i++) {
+      const index = await wal.append('old')
+      if (index >= firstIndex - 1) ids.set(index, await wal.entryId(index))
+    }
+  }
+  await wal.truncateBefore(firstIndex)
+  const { directory } = await wal.backup(join(root, name))
+  const lost = await wal.entryId(await wal.append('lost'))
+
+  mkdirSync(`${directory}.archive`)
+  const archive = directoryStore(`${directory}.archive`)
+  const shipped = await openLog(directory, { encoding: text() })
+  const shipper = await shipWal(shipped, archive)
+  await shipper.flush()
+  await shipped.append('new')
+  await shipper.close()
+  await shipped.close()
+  const restored = await restoreWal(archive, `${directory}.restored`)
+
+  for (const path of [directory, restored.directory]) {
+    await using copy = await openLog(path, { encoding: text() })
+    expect((await copy.verify()).findings).toEqual([])
+    for (const [index, position] of ids) {
+      if (index >= firstIndex) expect(await copy.entryId(index)).toBe(position)
+      expect(await collectData(copy.replay({ from: { position } }))).toEqual([...Array(15 - index).fill('old'), 'new'])
+    }
+    await walError(collectData(copy.replay({ from: { position: lost } })), 'WAL_TRUNCATED')
+    // A read model must not mistake a truncated head for the start of the log.
+    expect(originIndex(internalsOf(copy)!.history.epochs) === firstIndex).toBe(firstIndex === 10)
+  }
+})
+
+it('refuses the position of an entry that the source lost in a JetStream stream restore', async () => {
+  const name = uniqueName()
+  const first = await openWriter(nats.nc, name)
+  const kept = await first.entryId(await first.append('kept'))
+  const restore = await snapshotStream(nats.nc, `WAL_${name}`)
+  const lost = await first.entryId(await first.append('lost'))
+  await first.close()
+  await restore()
+  await (await openWriter(nats.nc, name)).close()
+  const wal = await openWriter(nats.nc, name)
+  await wal.append('new')
+
+  await using copy = await openLog((await wal.backup(join(root, name))).directory, { encoding: text() })
+  expect(await copy.entryId(2)).toBe(await wal.entryId(2))
+  expect(await collectData(copy.replay({ from: { position: kept } }))).toEqual(['new'])
+  await walError(collectData(copy.replay({ from: { position: lost } })), 'WAL_TRUNCATED')
+})
+
 it('reports a file system error as WAL_IO', async () => {
   const wal = await openWriter(nats.nc, uniqueName())
   writeFileSync(join(root, 'file'), '')
@@ -98,7 +162,7 @@ it('logs a warning for a checkpoint that it omits', async () => {
 
 it('keeps the hint of a concurrent run, so that only the unfinished key is delivered from the backup', async () => {
   const name = uniqueName()
-  // The first writer has no entries, so the backup numbers its epochs differently.
+  // The hint then names the second epoch, although that has the first entry.
   await (await openWriter(nats.nc, name)).close()
   const wal = await openWriter(nats.nc, name)
   await wal.appendEntries(['down', 'up', 'down', 'up'].map(key => ({ key, data: key })))
