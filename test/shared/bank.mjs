@@ -30,9 +30,8 @@ const record = fields => appendFileSync(journalPath, `${JSON.stringify({ pid: pr
 const tallyPath = key => `tally-${key}`
 const acknowledgedEvents = key => (existsSync(tallyPath(key)) ? statSync(tallyPath(key)).size : 0)
 
-/** Runs a plain stream and a producer stream again and again, so that streams end while others are waiting. */
-async function streamRows(isRunning) {
-  const queue = await shareWal(queueDirectory, {
+function joinQueue() {
+  return shareWal(queueDirectory, {
     encoding: json(),
     timeoutMs: 100_000,
     segmentMaxBytes: 16 << 10,
@@ -51,6 +50,10 @@ async function streamRows(isRunning) {
           .catch(error => signal.aborted || tolerate(error))
     },
   })
+}
+
+/** Runs a plain stream and a producer stream again and again, so that streams end while others are waiting. */
+async function streamRows(queue, isRunning) {
   async function write(id, options) {
     const rows = ROWS.map(n => ({ id, n, padding: 'x'.repeat(400) }))
     await pipeline(rows, queue.writable(options))
@@ -71,7 +74,7 @@ async function streamRows(isRunning) {
   const timer = setInterval(() => queue.status === 'paused' && process.send('queue paused'), 20)
   await Promise.all(loops)
   clearInterval(timer)
-  await queue.close()
+  await close(queue)
 }
 
 /** The only errors that a crash or a full disk may cause. */
@@ -79,6 +82,12 @@ async function tolerate(error) {
   if (error.code === 'WAL_OUTCOME_UNKNOWN') record({ type: 'unknown' })
   else if (error.code !== 'WAL_NO_SPACE') throw error
   await sleep(10)
+}
+
+/** If the disk fills during close(), the log still closes, but the call rejects. See docs/reference/semantics.md. */
+async function close(log) {
+  await log.close().catch(error => assert.equal(error.code, 'WAL_NO_SPACE', error))
+  assert.equal(log.status, 'closed')
 }
 
 async function retry(call) {
@@ -137,6 +146,9 @@ async function worker() {
       record({ type: 'resigned' })
     },
   })
+  // Before 'ready', which lets the primary kill the owner. If the ballast has taken the queue's reserve, a member waits for
+  // space to recover it, but shareWal() rejects.
+  const queue = await joinQueue()
   let isRunning = true
   let count = 0
   let acknowledgedIndex = 0
@@ -166,14 +178,14 @@ async function worker() {
   const loops = [transfer, transfer, audit].map(async operation => {
     while (isRunning) await operation().catch(tolerate)
   })
-  loops.push(streamRows(() => isRunning))
+  loops.push(streamRows(queue, () => isRunning))
   const timer = setInterval(() => wal.status === 'paused' && process.send('disk full'), 20)
   process.send('ready')
   await once(process, 'message')
   isRunning = false
   await Promise.all(loops)
   clearInterval(timer)
-  await wal.close()
+  await close(wal)
   await feeding
   assert.ok(tailedIndex >= acknowledgedIndex, 'close() ended a tail early')
   cluster.worker.disconnect()
