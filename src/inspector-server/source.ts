@@ -1,4 +1,4 @@
-import { inspectConsumers } from '../consumers/inspect.js'
+import { inspectConsumers } from '../consumers/checkpoints/inspect.js'
 import { describeError } from '../core/errors.js'
 import { canAppend, internalsOf } from '../core/internals.js'
 import type { WriterInfo } from '../core/report-types.js'

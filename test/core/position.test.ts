@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { readCheckpoint } from '../../src/consumers/checkpoint-file.js'
+import { readCheckpoint } from '../../src/consumers/checkpoints/checkpoint-file.js'
 import { formatPosition, lossAt, parsePosition, positionAt } from '../../src/core/position.js'
 import { TwoSlotFile } from '../../src/file-system/two-slot-file.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'

@@ -1,6 +1,6 @@
 import { expect, it, vi } from 'vitest'
 import { backupWal, copyWal, inspectWal, repairWal, trimWal } from '../../src/admin/index.js'
-import { CheckpointFile } from '../../src/consumers/checkpoint-file.js'
+import { CheckpointFile } from '../../src/consumers/checkpoints/checkpoint-file.js'
 import { followWal, health, text, type Wal } from '../../src/index.js'
 import { StoreError } from '../../src/ship/index.js'
 import { readGauges } from '../../src/telemetry/metrics/gauges.js'

@@ -262,7 +262,7 @@ export const CONTROLS: readonly Control[] = [
   },
   {
     name: 'a checkpoint is stored ahead of the log',
-    edits: [{ file: 'src/consumers/checkpoint.js', from: 'await this.#ensureDurable(position);', to: ';' }],
+    edits: [{ file: 'src/consumers/checkpoints/checkpoint.js', from: 'await this.#ensureDurable(position);', to: ';' }],
     args: crash('--policy', 'never', '--workload', 'consume'),
   },
 ]

@@ -3,7 +3,7 @@ import type { Mutant } from '../mutant.js'
 export const READING: readonly Mutant[] = [
   {
     name: 'a chunk that was truncated on its way to a consumer is delivered',
-    file: 'src/consumers/reader.ts',
+    file: 'src/consumers/state/reader.ts',
     from: 'this.isStale || this.isLost) continue',
     to: 'this.isStale) continue',
     suites: ['test/consumers/entry-id.test.ts'],

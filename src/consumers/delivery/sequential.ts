@@ -1,4 +1,4 @@
-import { positionAt } from '../core/position.js'
+import { positionAt } from '../../core/position.js'
 import { Attempts } from './attempts.js'
 import { ChunkLimit } from './chunk-limit.js'
 import type { CallResult } from './handler-caller.js'

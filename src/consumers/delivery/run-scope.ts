@@ -1,9 +1,9 @@
-import type { Entry, RunOptions } from '../core/types.js'
+import type { Entry, RunOptions } from '../../core/types.js'
+import type { ConsumerReader } from '../state/reader.js'
+import type { ConsumerState } from '../state/state.js'
 import type { ErrorPolicy } from './error-policy.js'
 import type { HandlerCaller } from './handler-caller.js'
-import type { ConsumerReader } from './reader.js'
 import type { RunControl } from './run-control.js'
-import type { ConsumerState } from './state.js'
 
 /** What sequential and concurrent delivery use of their run. */
 export interface RunScope<T> {

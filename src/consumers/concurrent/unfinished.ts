@@ -1,9 +1,9 @@
 /* Turns the hint of a checkpoint back into the unfinished entries of each key. See `Hint`. */
-import type { Hint, ReadableLog } from '../core/backend.js'
-import { isErased } from '../core/erased.js'
-import { isLostBefore } from '../core/position.js'
-import { minimum } from '../util/arrays.js'
-import type { ReaderFilters } from './reader.js'
+import type { Hint, ReadableLog } from '../../core/backend.js'
+import { isErased } from '../../core/erased.js'
+import { isLostBefore } from '../../core/position.js'
+import { minimum } from '../../util/arrays.js'
+import type { ReaderFilters } from '../state/reader.js'
 
 /** The unfinished entries of one key, or one entry without a key. */
 export interface Unfinished {

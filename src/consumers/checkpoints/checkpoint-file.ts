@@ -1,18 +1,18 @@
 import { basename, dirname } from 'node:path'
-import type { CheckpointRecord, Position, StoredCheckpoint, StoredFailure } from '../core/backend.js'
-import { WalError } from '../core/errors.js'
-import { ioError, withIoErrors } from '../file-system/io-error.js'
-import { renameFile } from '../file-system/rename.js'
-import { syncParentDirectory } from '../file-system/sync-parent.js'
+import type { CheckpointRecord, Position, StoredCheckpoint, StoredFailure } from '../../core/backend.js'
+import { WalError } from '../../core/errors.js'
+import { ioError, withIoErrors } from '../../file-system/io-error.js'
+import { renameFile } from '../../file-system/rename.js'
+import { syncParentDirectory } from '../../file-system/sync-parent.js'
 import {
   isHardLinked,
   type SlotContent,
   TWO_SLOT_PAYLOAD_MAX_BYTES,
   TwoSlotFile,
-} from '../file-system/two-slot-file.js'
-import type { FileSystem } from '../file-system/types.js'
-import { closingOnError } from '../util/promises.js'
-import { parseJson } from '../util/shape.js'
+} from '../../file-system/two-slot-file.js'
+import type { FileSystem } from '../../file-system/types.js'
+import { closingOnError } from '../../util/promises.js'
+import { parseJson } from '../../util/shape.js'
 import { foreignCheckpointError } from './checkpoint.js'
 import { decodeHint, encodeHint } from './hint.js'
 import { caseConflictError, findCaseConflict } from './name.js'

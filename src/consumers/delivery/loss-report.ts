@@ -1,6 +1,6 @@
-import type { Loss } from '../core/position.js'
-import type { ReadContext } from './reader.js'
-import { RetryState } from './retry-state.js'
+import type { Loss } from '../../core/position.js'
+import type { ReadContext } from '../state/reader.js'
+import { RetryState } from '../state/retry-state.js'
 import type { RunScope } from './run-scope.js'
 
 /** The attempts at passing one range of deleted entries to `onLost`. The caller waits between them. */

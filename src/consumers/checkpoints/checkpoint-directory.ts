@@ -1,8 +1,8 @@
-import type { CheckpointRecord, CheckpointStore, StoredCheckpoint } from '../core/backend.js'
-import { ignoreMissing } from '../file-system/errno.js'
-import { withIoErrors } from '../file-system/io-error.js'
-import { assertNotLinked } from '../file-system/linked-directory.js'
-import type { FileSystem } from '../file-system/types.js'
+import type { CheckpointRecord, CheckpointStore, StoredCheckpoint } from '../../core/backend.js'
+import { ignoreMissing } from '../../file-system/errno.js'
+import { withIoErrors } from '../../file-system/io-error.js'
+import { assertNotLinked } from '../../file-system/linked-directory.js'
+import type { FileSystem } from '../../file-system/types.js'
 import { CheckpointFile, readCheckpoint } from './checkpoint-file.js'
 import { caseConflictError, findCaseConflict, isConsumerName } from './name.js'
 

@@ -1,13 +1,13 @@
-import type { CursorOptions, LogCursor, Position, ReadableLog } from '../core/backend.js'
-import { isRemoteStore } from '../core/backend.js'
-import { WalError } from '../core/errors.js'
-import type { History } from '../core/history.js'
-import { divergedError, divergenceAt, firstUnprocessed, hasPosition, lossAt, positionAt } from '../core/position.js'
-import type { ConsumerInfo, From, Logger, WalConsumer } from '../core/types.js'
-import { toEpochMs } from '../core/validate.js'
-import { abortable } from '../util/abort.js'
-import { bisect } from '../util/arrays.js'
-import type { Clock } from '../util/clock.js'
+import type { CursorOptions, LogCursor, Position, ReadableLog } from '../../core/backend.js'
+import { isRemoteStore } from '../../core/backend.js'
+import { WalError } from '../../core/errors.js'
+import type { History } from '../../core/history.js'
+import { divergedError, divergenceAt, firstUnprocessed, hasPosition, lossAt, positionAt } from '../../core/position.js'
+import type { ConsumerInfo, From, Logger, WalConsumer } from '../../core/types.js'
+import { toEpochMs } from '../../core/validate.js'
+import { abortable } from '../../util/abort.js'
+import { bisect } from '../../util/arrays.js'
+import type { Clock } from '../../util/clock.js'
 import {
   Checkpoint,
   type CheckpointConfig,
@@ -16,9 +16,9 @@ import {
   storedRetries,
   summarizeError,
   type WriteSchedule,
-} from './checkpoint.js'
+} from '../checkpoints/checkpoint.js'
+import { reportedLag } from '../checkpoints/name.js'
 import { DeliveryStatus } from './delivery-status.js'
-import { reportedLag } from './name.js'
 import { PositionWait } from './position-wait.js'
 
 /** Where reading starts. `end` is the end of the log when that was chosen, and no entry appended since is skipped. */

@@ -1,8 +1,8 @@
-import type { Position } from '../core/backend.js'
-import { WalError } from '../core/errors.js'
-import type { WriteSchedule } from './checkpoint.js'
-import type { ConsumerReader, ReadContext } from './reader.js'
-import type { ConsumerState } from './state.js'
+import type { Position } from '../../core/backend.js'
+import { WalError } from '../../core/errors.js'
+import type { WriteSchedule } from '../checkpoints/checkpoint.js'
+import type { ConsumerReader, ReadContext } from '../state/reader.js'
+import type { ConsumerState } from '../state/state.js'
 
 export interface RunControlConfig<T> {
   state: ConsumerState<T>

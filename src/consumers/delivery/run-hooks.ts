@@ -1,7 +1,7 @@
 import { isUtf8 } from 'node:buffer'
-import { type Decoder, jsonOutputOf } from '../codec/encodings/encoding.js'
-import { isPlainJson } from '../codec/encodings/plain-json.js'
-import type { Encoding, RunOptions } from '../core/types.js'
+import { type Decoder, jsonOutputOf } from '../../codec/encodings/encoding.js'
+import { isPlainJson } from '../../codec/encodings/plain-json.js'
+import type { Encoding, RunOptions } from '../../core/types.js'
 
 /** A property of the options of run(). The symbol is registered, because the log may come from another copy of the package. */
 export const RUN_HOOKS: unique symbol = Symbol.for('walrus-wal.runHooks')

@@ -1,5 +1,5 @@
-import type { Chunk, Entry } from '../core/types.js'
-import type { ReadContext } from './reader.js'
+import type { Chunk, Entry } from '../../core/types.js'
+import type { ReadContext } from '../state/reader.js'
 
 /** The context of a chunk in a run. With `wholeBatches`, `batchEnds` has the last index of each of its batches. */
 export interface ChunkContext extends ReadContext {

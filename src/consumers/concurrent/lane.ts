@@ -1,5 +1,5 @@
-import type { Outcome } from './attempts.js'
-import type { RetryState } from './retry-state.js'
+import type { Outcome } from '../delivery/attempts.js'
+import type { RetryState } from '../state/retry-state.js'
 
 export interface Task {
   readonly index: number

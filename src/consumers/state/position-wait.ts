@@ -1,6 +1,6 @@
-import type { LogCursor, ReadableLog } from '../core/backend.js'
-import type { WalError } from '../core/errors.js'
-import type { Clock } from '../util/clock.js'
+import type { LogCursor, ReadableLog } from '../../core/backend.js'
+import type { WalError } from '../../core/errors.js'
+import type { Clock } from '../../util/clock.js'
 
 interface PositionWaitConfig {
   log: ReadableLog<unknown>

@@ -1,7 +1,14 @@
-import { WalError } from '../core/errors.js'
-import { STATE_STORE_NAME } from '../core/internals.js'
-import type { ConsumerWaitOptions } from '../core/types.js'
-import { CONSUMER_NAME, checkArgument, checkOptions, invalidOption, type OptionRule, rules } from '../core/validate.js'
+import { WalError } from '../../core/errors.js'
+import { STATE_STORE_NAME } from '../../core/internals.js'
+import type { ConsumerWaitOptions } from '../../core/types.js'
+import {
+  CONSUMER_NAME,
+  checkArgument,
+  checkOptions,
+  invalidOption,
+  type OptionRule,
+  rules,
+} from '../../core/validate.js'
 
 export function isConsumerName(name: string): boolean {
   return CONSUMER_NAME.test(name)

@@ -1,9 +1,9 @@
-import type { Position } from '../core/backend.js'
-import { WalError } from '../core/errors.js'
-import { entryIdAt, formatPosition } from '../core/position.js'
-import type { ConsumerChunk, Entry, HandlerContext } from '../core/types.js'
-import { onAbort } from '../util/abort.js'
-import type { ReadContext } from './reader.js'
+import type { Position } from '../../core/backend.js'
+import { WalError } from '../../core/errors.js'
+import { entryIdAt, formatPosition } from '../../core/position.js'
+import type { ConsumerChunk, Entry, HandlerContext } from '../../core/types.js'
+import { onAbort } from '../../util/abort.js'
+import type { ReadContext } from '../state/reader.js'
 import type { RunControl, RunControlConfig } from './run-control.js'
 
 export type Handler<T> = (entries: ConsumerChunk<T>, context: HandlerContext) => unknown

@@ -1,10 +1,10 @@
-import type { Hint, Position } from '../core/backend.js'
-import type { ConsumerInfo } from '../core/types.js'
-import type { Clock } from '../util/clock.js'
-import type { DeliveryStatus } from './delivery-status.js'
+import type { Hint, Position } from '../../core/backend.js'
+import type { ConsumerInfo } from '../../core/types.js'
+import type { Clock } from '../../util/clock.js'
+import type { DeliveryStatus } from '../state/delivery-status.js'
+import { RetryState } from '../state/retry-state.js'
 import { Lane, type Task } from './lane.js'
 import { type BacklogSource, LaneRefill } from './lane-refill.js'
-import { RetryState } from './retry-state.js'
 import type { Unfinished } from './unfinished.js'
 
 export interface KeyedExecutorConfig {

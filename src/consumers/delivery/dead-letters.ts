@@ -1,11 +1,11 @@
-import type { Log, LogEpoch } from '../core/backend.js'
-import { copyEntryOptions } from '../core/entry.js'
-import { internalsOf } from '../core/internals.js'
-import { entryIdAt } from '../core/position.js'
-import type { DeadLetterLog, Entry, FailedEntry, RunOptions } from '../core/types.js'
-import { invalidOption } from '../core/validate.js'
-import { summarizeError } from './checkpoint.js'
-import type { ConsumerState } from './state.js'
+import type { Log, LogEpoch } from '../../core/backend.js'
+import { copyEntryOptions } from '../../core/entry.js'
+import { internalsOf } from '../../core/internals.js'
+import { entryIdAt } from '../../core/position.js'
+import type { DeadLetterLog, Entry, FailedEntry, RunOptions } from '../../core/types.js'
+import { invalidOption } from '../../core/validate.js'
+import { summarizeError } from '../checkpoints/checkpoint.js'
+import type { ConsumerState } from '../state/state.js'
 
 interface DeadLettersConfig<T> {
   state: ConsumerState<T>

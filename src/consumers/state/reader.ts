@@ -1,9 +1,9 @@
-import type { CursorOptions, DroppedEntries, LogCursor, LogEpoch, ReaderBuffer } from '../core/backend.js'
-import { WalError } from '../core/errors.js'
-import { divergedError, isLostBefore } from '../core/position.js'
-import type { Chunk, Entry } from '../core/types.js'
-import { keepAliveUntil } from '../util/keep-alive.js'
-import type { WriteSchedule } from './checkpoint.js'
+import type { CursorOptions, DroppedEntries, LogCursor, LogEpoch, ReaderBuffer } from '../../core/backend.js'
+import { WalError } from '../../core/errors.js'
+import { divergedError, isLostBefore } from '../../core/position.js'
+import type { Chunk, Entry } from '../../core/types.js'
+import { keepAliveUntil } from '../../util/keep-alive.js'
+import type { WriteSchedule } from '../checkpoints/checkpoint.js'
 import type { ActiveReader, ConsumerState, Start } from './state.js'
 
 export interface ConsumerReaderConfig<T> {

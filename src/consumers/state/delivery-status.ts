@@ -1,5 +1,5 @@
-import type { ConsumerInfo, RetryingKey } from '../core/types.js'
-import type { Clock } from '../util/clock.js'
+import type { ConsumerInfo, RetryingKey } from '../../core/types.js'
+import type { Clock } from '../../util/clock.js'
 import { RetryState } from './retry-state.js'
 
 /** What the executor of a concurrent run reveals. See `KeyedExecutor`. */
