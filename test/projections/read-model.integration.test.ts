@@ -21,7 +21,7 @@ function connect(driver: string, path: string): Database {
 }
 
 function startWorker(...args: string[]) {
-  const child = fork(fromRoot('test/snapshots/read-model-worker.mjs'), args, { execArgv: [] })
+  const child = fork(fromRoot('test/projections/read-model-worker.mjs'), args, { execArgv: [] })
   const exited = once(child, 'exit')
   onTestFinished(() => void child.kill('SIGKILL'))
   return {
