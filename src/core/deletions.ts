@@ -6,6 +6,25 @@
  * an archive can contain the entries from both before and after that restart.
  */
 import { type Deletion, findLatest, type IndexBounds, type KeyIndex } from './keys.js'
+import type { EntryMetadata } from './types.js'
+
+/**
+ * Whether `deleteKey()` or `deletes: 'key'` has appended this entry, so that its `data` is not an event.
+ *
+ * **It does not say when to erase a copy.** Erase at every entry with a `firstVersion`, because `compact()` can erase the
+ * deletion of a key that was used again. `onDelete` of `readModel()` and `process()` follows that rule.
+ *
+ * @example
+ * ```ts
+ * for await (const entry of wal.replay()) {
+ *   if (entry.firstVersion !== undefined) emails.delete(entry.key)
+ *   if (!isDeletion(entry)) emails.set(entry.key, entry.data.email)
+ * }
+ * ```
+ */
+export function isDeletion(entry: Pick<EntryMetadata, 'version' | 'firstVersion'>): boolean {
+  return (entry.firstVersion ?? 0) > (entry.version ?? 0)
+}
 
 export function hides(deletion: Deletion | undefined, index: number, version: number): boolean {
   return deletion !== undefined && index <= deletion.index && version < deletion.firstVersion
