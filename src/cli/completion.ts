@@ -21,7 +21,7 @@ function completionWords(command: Command): string {
 function bashScript(commands: readonly Command[], shell: 'bash' | 'zsh'): string {
   const cases = commands.map(command => `    ${command.name()}) words="${completionWords(command)}" ;;`)
   const first = shell === 'zsh' ? 'autoload -U +X bashcompinit && bashcompinit\n' : ''
-  return `${first}_walrus() {
+  return `${first}_walrus_wal() {
   local words current="\${COMP_WORDS[COMP_CWORD]}"
   case "\${COMP_WORDS[1]}" in
 ${cases.join('\n')}
@@ -34,7 +34,7 @@ ${cases.join('\n')}
     COMPREPLY=($(compgen -W "$words" -- "$current") $(compgen -d -- "$current"))
   fi
 }
-complete -F _walrus walrus
+complete -F _walrus_wal walrus-wal
 `
 }
 
@@ -43,11 +43,11 @@ function fishScript(commands: readonly Command[]): string {
     const name = command.name()
     const under = `-n '__fish_seen_subcommand_from ${name}'`
     return [
-      `complete -c walrus -n __fish_use_subcommand -a ${name} -d '${command.description().replaceAll("'", "\\'")}'`,
-      ...command.commands.map(each => `complete -c walrus ${under} -a ${each.name()}`),
+      `complete -c walrus-wal -n __fish_use_subcommand -a ${name} -d '${command.description().replaceAll("'", "\\'")}'`,
+      ...command.commands.map(each => `complete -c walrus-wal ${under} -a ${each.name()}`),
       ...command.options.map(({ short, long, description }) => {
         const names = [short && `-s ${short.slice(1)}`, long && `-l ${long.slice(2)}`].filter(Boolean).join(' ')
-        return `complete -c walrus ${under} ${names} -d '${description.replaceAll("'", "\\'")}'`
+        return `complete -c walrus-wal ${under} ${names} -d '${description.replaceAll("'", "\\'")}'`
       }),
     ]
   })

@@ -26,7 +26,7 @@ export async function run(
   const id = wholeNumber('[segment]', segment)
   let left = wholeNumber('--limit', limit) ?? Number.POSITIVE_INFINITY
   const { manifest, isManifestRebuilt, format, files, findings } = await surveyLog(nodeFileSystem, path)
-  for (const { message } of findings) note(`walrus: ${message}`)
+  for (const { message } of findings) note(`walrus-wal: ${message}`)
   const chosen = files.filter(file => id === undefined || file.id === id)
   if (chosen.length === 0)
     throw new UsageError(`no readable segment${id === undefined ? '' : ` with ID ${id}`} in ${directory}`)

@@ -28,7 +28,7 @@ export class Guard {
       )
     this.#checkHost(request)
     if (!this.#hasToken(request))
-      throw new HttpError(401, 'Missing or invalid token. Open the URL with ?token=… that walrus inspect printed.')
+      throw new HttpError(401, 'Missing or invalid token. Open the URL with ?token=… that walrus-wal inspect printed.')
     if (request.method !== 'GET' && request.method !== 'HEAD') this.#checkOrigin(request)
   }
 

@@ -28,7 +28,7 @@ export async function verifyCopy(
     throw new WalError('WAL_IO', text)
   }
 
-  const text = `Cannot copy the corrupt log in ${source}: ${inSource(message)} Run "walrus verify ${source}" for details.`
+  const text = `Cannot copy the corrupt log in ${source}: ${inSource(message)} Run "walrus-wal verify ${source}" for details.`
   throw new WalError('WAL_CORRUPT', text, { ...details, segment })
 }
 

@@ -69,6 +69,6 @@ it('prints a completion script for fish', async () => {
 
 // Windows has no bash.
 it.skipIf(IS_WINDOWS)('prints a completion script that works in bash', async () => {
-  const input = `${(await walrus('completion bash')).out} COMP_WORDS=(walrus cat --si) COMP_CWORD=2; _walrus; echo $COMPREPLY`
+  const input = `${(await walrus('completion bash')).out} COMP_WORDS=(walrus-wal cat --si) COMP_CWORD=2; _walrus_wal; echo $COMPREPLY`
   expect(spawnSync('bash', { input, encoding: 'utf8' }).stdout).toBe('--since\n')
 })

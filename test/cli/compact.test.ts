@@ -76,9 +76,9 @@ it('names a consumer that holds a deletion, and passes it with --up-to', async (
   expect(hasSecret('log')).toBe(false)
 })
 
-it('refers an NDJSON log to walrus copy, which omits deleted payloads', async () => {
+it('refers an NDJSON log to walrus-wal copy, which omits deleted payloads', async () => {
   await writeLog({ format: 'ndjson' })
-  expect(await walrus('compact log')).toMatchObject({ status: 1, err: expect.stringContaining('walrus copy') })
+  expect(await walrus('compact log')).toMatchObject({ status: 1, err: expect.stringContaining('walrus-wal copy') })
   await walrus('copy log clean')
   expect([hasSecret('clean'), (await walrus('verify clean')).status]).toEqual([false, 0])
 })

@@ -4,7 +4,7 @@ import { expect, it } from 'vitest'
 import { requireRoot } from '../helpers/machine.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { useWorkingDirectory } from './in-process.js'
-import { program } from './shell.js'
+import { installCommand } from './shell.js'
 
 useWorkingDirectory()
 
@@ -25,10 +25,11 @@ it('runs the runbook drills as printed against a running service', { timeout: 20
   const drills = [...page.matchAll(/^```sh\n(.*?)^```\n```text\n(.*?)^```$/gms)]
   expect(drills).toHaveLength(page.match(/^```sh/gm)!.length)
   const commands = drills.map(([, script]) => script).join(`echo ${SEPARATOR}\n`)
-  const script = `exec 2>&1; walrus() { "${process.execPath}" "${program}" "$@"; }\n${commands}`
+  const script = `exec 2>&1; ${commands}`
   // The namespaces remove the mount and the service even if a drill fails.
   const isolation = ['--mount', '--pid', '--mount-proc', '--kill-child']
   const { status, stdout } = spawnSync('unshare', [...isolation, 'sh', '-euc', script], {
+    env: installCommand(process.cwd()),
     encoding: 'utf8',
     timeout: 180_000,
     killSignal: 'SIGKILL',

@@ -1,8 +1,18 @@
 import { spawnSync } from 'node:child_process'
+import { writeFileSync } from 'node:fs'
+import { delimiter, join } from 'node:path'
 import { fromRoot } from '../helpers/project.js'
 
 /** Path of the built CLI. */
 export const program = fromRoot('dist/cli/walrus.cjs')
+
+/** Installs the `walrus-wal` command in `directory`, and returns an environment in which a POSIX shell finds it. */
+export function installCommand(directory: string): NodeJS.ProcessEnv {
+  writeFileSync(join(directory, 'walrus-wal'), `#!/bin/sh\nexec '${process.execPath}' '${program}' "$@"\n`, {
+    mode: 0o755,
+  })
+  return { ...process.env, PATH: directory + delimiter + process.env.PATH }
+}
 
 export interface Outcome {
   status: number | null

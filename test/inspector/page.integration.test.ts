@@ -286,7 +286,7 @@ it('fits every view into 360 pixels and switches themes', async () => {
   expect(await background()).not.toBe(light)
 })
 
-it('reports unknown facts, corruption and a lost connection with walrus inspect', async () => {
+it('reports unknown facts, corruption and a lost connection with walrus-wal inspect', async () => {
   assertBuildIsFresh()
   const wal = await createLog()
   await wal.consumer('mailer').checkpoint(1)

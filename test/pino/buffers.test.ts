@@ -119,7 +119,7 @@ describe('a damaged buffer', () => {
     await transport.log(101)
     await transport.exit()
     expect([numbersOf(sink.stored), buffersIn(fs)]).toEqual([[101], ['buffer-2']])
-    expect(transport.reports).toEqual([expect.stringContaining('walrus repair')])
+    expect(transport.reports).toEqual([expect.stringContaining('walrus-wal repair')])
     expect(fs.contents(segmentIn(fs)).equals(damaged)).toBe(true)
   })
 

@@ -3,7 +3,7 @@ import type { Segment } from '../../segments/model/segment.js'
 import type { ScanFailure } from '../../segments/reading/scan.js'
 
 export function missingSegment(directory: string, index: number): WalError {
-  const message = `Entry ${index} is within the range of the log in ${directory}, but no segment contains it. Run "walrus verify" for details.`
+  const message = `Entry ${index} is within the range of the log in ${directory}, but no segment contains it. Run "walrus-wal verify" for details.`
   return new WalError('WAL_CORRUPT', message, { kind: 'missing', index, firstIndex: index, lastIndex: index })
 }
 

@@ -106,11 +106,11 @@ describe('compact()', () => {
     expect([wal.firstIndex, wal.segments().length]).toEqual([1, 7])
   })
 
-  it('rejects on NDJSON and points to walrus copy', async () => {
+  it('rejects on NDJSON and points to walrus-wal copy', async () => {
     const { wal } = await deletedLog({ format: 'ndjson' })
     await expect(wal.compact()).rejects.toMatchObject({
       code: 'WAL_UNSUPPORTED',
-      message: expect.stringContaining('walrus copy'),
+      message: expect.stringContaining('walrus-wal copy'),
     })
   })
 

@@ -109,7 +109,7 @@ async function startChild(role, path, atLeast, url = '') {
 
 function cli(args, input = '') {
   const { status, stdout, stderr } = spawnSync(process.execPath, [CLI, ...args], { input, encoding: 'utf8' })
-  assert.equal(status, 0, `walrus ${args[0]} exited with ${status}: ${stderr || stdout}`)
+  assert.equal(status, 0, `walrus-wal ${args[0]} exited with ${status}: ${stderr || stdout}`)
   return stdout
 }
 
