@@ -51,6 +51,8 @@ export class Checkpoint {
   #mayBeOutdated = false
   /** The stored record is unusable, so the first write replaces it. */
   #replace = false
+  /** See takeOver(). */
+  #takesOver = false
   #current: Position | undefined
   #stored: Position | undefined
   /** A start or seek position that is not stored yet. Resuming from anything earlier would undo the user's choice. */
@@ -161,6 +163,14 @@ export class Checkpoint {
   seek(position: Position, schedule: WriteSchedule): void {
     this.#set(position, schedule)
     this.#unstoredSeek = position
+  }
+
+  /**
+   * Lets the next seek replace whatever another process has stored, because it does not depend on that. If that process
+   * is still running, its next write fails.
+   */
+  takeOver(): void {
+    this.#takesOver = true
   }
 
   setFailure(failure: StoredFailure | undefined, schedule: WriteSchedule): void {
@@ -310,6 +320,7 @@ export class Checkpoint {
     // Both can change during the write, which must then not mark the new values as stored.
     const failure = this.#failure
     const seek = this.#unstoredSeek
+    const takeOver = this.#takesOver && seek !== undefined
     const hasMoved = position !== this.#stored
     const hasChanged = hasMoved || failure !== this.#storedFailure
     if (this.#ended || position === undefined || !hasChanged) return
@@ -319,8 +330,10 @@ export class Checkpoint {
       if (hasMoved) await this.#ensureDurable(position)
       if (this.beforeWrite !== undefined) await this.beforeWrite()
       const record = { logId: history.logId, position, ...(failure && { failure }) }
-      await store.store(name, record, { replace: this.#replace })
+      await store.store(name, record, { replace: this.#replace, takeOver })
     } catch (error) {
+      // Another process is writing right now. A later attempt must not stop that one too.
+      if ((error as WalError).code === 'WAL_CONSUMER_ACTIVE') this.#takesOver = false
       this.#writeError = error
       throw error
     }
@@ -328,6 +341,7 @@ export class Checkpoint {
     this.#writeError = undefined
     this.#stored = position
     this.#storedFailure = failure
+    if (takeOver && this.#unstoredSeek === seek) this.#takesOver = false
     if (this.#unstoredSeek === seek) this.#unstoredSeek = undefined
     if (hasMoved) onStored(position.index)
   }

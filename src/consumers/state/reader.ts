@@ -187,9 +187,7 @@ export class ConsumerReader<T> implements ActiveReader {
     const isFirstRead = this.#cursor === undefined
     const startedClosed = isFirstRead && (state.log.status === 'closing' || state.log.status === 'closed')
     try {
-      // A new consumer records a start such as 'end' without waiting, or closing it early would skip entries.
-      const setsStart = state.checkpoint.current === undefined && start.kind === 'index'
-      if (state.checkpoint.mayBeOutdated && !setsStart) await state.reload(schedule, signal)
+      if (state.checkpoint.mayBeOutdated) await state.reload(start, schedule, signal)
       signal.throwIfAborted()
       this.#generation = state.generation
       this.#rewrites = state.log.rewrites

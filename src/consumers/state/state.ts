@@ -5,7 +5,7 @@ import type { History } from '../../core/history.js'
 import { divergedError, divergenceAt, firstUnprocessed, hasPosition, lossAt, positionAt } from '../../core/position.js'
 import type { ConsumerInfo, From, Logger, WalConsumer } from '../../core/types.js'
 import { toEpochMs } from '../../core/validate.js'
-import { abortable } from '../../util/abort.js'
+import { abortable, onAbort } from '../../util/abort.js'
 import { bisect } from '../../util/arrays.js'
 import type { Clock } from '../../util/clock.js'
 import {
@@ -396,14 +396,23 @@ export class ConsumerState<T> {
     return this.isActive && this.checkpoint.mayBeOutdated
   }
 
-  /** Continues from where the consumer stopped in another process. */
-  async reload(schedule: WriteSchedule, signal: AbortSignal): Promise<void> {
-    await this.checkpoint.reload(schedule, signal)
+  /** Continues from where the consumer stopped in another process. `start` applies if there is no checkpoint. */
+  async reload(start: Start, schedule: WriteSchedule, signal: AbortSignal): Promise<void> {
+    // Otherwise a new consumer that is closed early would lose a start such as 'end', and skip entries.
+    const unsubscribe = onAbort(signal, () => this.#recordStart(start, schedule))
+    await this.checkpoint.reload(schedule, signal).finally(unsubscribe)
     // The checkpoint may be from an epoch that this follower has not seen yet.
     const { follower } = this.log
     if (this.positionError !== undefined && follower !== undefined) await abortable(follower.refresh(), signal)
     this.checkpoint.markUpToDate()
     this.#notify()
+  }
+
+  #recordStart(start: Start, schedule: WriteSchedule): void {
+    const { current, loadError } = this.checkpoint
+    if (start.kind !== 'index' || (current ?? loadError ?? this.#pendingSeek) !== undefined) return
+    const position = this.#toValidPosition({ kind: 'index', index: this.#limitStart(start.index, start.end) })
+    if (position !== undefined) this.#moveTo(position, schedule)
   }
 
   /** Opens a cursor at the pending seek, else after the checkpoint, else at `start`. */
@@ -461,6 +470,7 @@ export class ConsumerState<T> {
   seek(target: Start, schedule: WriteSchedule): void {
     if (this.checkpoint.loadError?.code === 'WAL_UNSUPPORTED_VERSION') throw this.checkpoint.loadError
 
+    if (!this.isActive) this.checkpoint.takeOver()
     this.generation++
     this.delivery.endAllRetries()
     this.#positionWait?.stop()
