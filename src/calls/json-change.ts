@@ -1,3 +1,4 @@
+import { MAX_DEPTH } from '../core/depth.js'
 import { isPlainObject } from '../util/plain-object.js'
 
 /**
@@ -14,6 +15,7 @@ export function jsonChange(value: unknown, ancestors: object[] = []): string | u
   if (value === undefined) return ' is undefined'
   if (typeof value !== 'object') return ` is a ${typeof value}`
   if (ancestors.includes(value)) return ' is a circular reference'
+  if (ancestors.length === MAX_DEPTH) return ` is more than ${MAX_DEPTH} levels deep`
 
   ancestors.push(value)
   const change = Array.isArray(value) ? changeInArray(value, ancestors) : changeInObject(value, ancestors)

@@ -32,11 +32,15 @@ export function encodeCall(call: CallMessage): string {
   const { name, args } = call
   if (typeof name !== 'string') throw wrongType(`Argument 'name' of call() must be a string, got ${show(name)}`)
 
-  const change = jsonChange(args)
-  if (change === undefined) return JSON.stringify(call)
-  throw wrongType(
-    `JSON would change the arguments of call('${name}'): arguments${change}. Nothing was run. Pass plain objects, arrays, strings, finite numbers, booleans or null`,
-  )
+  // One by one, because the list does not count towards their depth.
+  for (const [i, argument] of args.entries()) {
+    const change = jsonChange(argument)
+    if (change === undefined) continue
+    throw wrongType(
+      `JSON would change the arguments of call('${name}'): arguments[${i}]${change}. Nothing was run. Pass plain objects, arrays, strings, finite numbers, booleans or null`,
+    )
+  }
+  return JSON.stringify(call)
 }
 
 /** Throws WAL_ENTRY_TOO_LARGE if the result of encodeCall() exceeds the limit. */

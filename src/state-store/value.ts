@@ -1,3 +1,4 @@
+import { MAX_DEPTH } from '../core/depth.js'
 import { WalError } from '../core/errors.js'
 import { show } from '../core/validate.js'
 import { isPlainObject } from '../util/plain-object.js'
@@ -10,8 +11,6 @@ export interface Item {
   readonly size: number
 }
 
-/** Far below the depth at which JSON.stringify() overflows the stack. It also ends a circular reference. */
-const MAX_DEPTH = 256
 /** A number, a boolean or null. */
 const SCALAR_SIZE = 8
 /** Two quotes or brackets, and a separator. */

@@ -1,37 +1,21 @@
+import { collectionMembers } from '../../core/depth.js'
 import { builtin, types } from '../../util/builtins.js'
-import { isPlainObject } from '../../util/plain-object.js'
 
 /** The names that survive cloning, from StructuredSerializeInternal in the HTML standard. Any other becomes 'Error'. */
 const ERROR_NAMES = ['Error', 'EvalError', 'RangeError', 'ReferenceError', 'SyntaxError', 'TypeError', 'URIError']
 const ERROR_PROPERTIES = ['name', 'message', 'stack', 'cause']
 
-/** Describes an object in `data` from which `v8.serialize()` silently drops something, or returns undefined. */
-export function cloneLoss(data: unknown): string | undefined {
-  const pending: object[] = []
-  const visited = new Set<object>()
-  const enqueue = (member: unknown) => {
-    if (typeof member === 'object' && member !== null) pending.push(member)
-  }
+/**
+ * Returns the values that `v8.serialize()` stores inside an array or an instance, in its order, or undefined for a type
+ * that contains none. Throws if it silently drops a part of the object.
+ */
+export function clonedMembers(value: object): Iterable<unknown> | undefined {
+  if (Array.isArray(value)) return Object.values(value)
 
-  enqueue(data)
-  while (pending.length > 0) {
-    const value = pending.pop()!
-    if (visited.has(value)) continue
-
-    const pendingBefore = pending.length
-    if (isPlainObject(value)) {
-      // This is the common case, and for-in allocates no array.
-      for (const key in value) enqueue(value[key])
-    } else {
-      const loss = Array.isArray(value) ? undefined : instanceLoss(value)
-      if (loss !== undefined) return loss
-      for (const members of membersOf(value)) for (const member of members) enqueue(member)
-    }
-
-    // Only an object that contains others can be part of a cycle. Most contain none, and recording them would be slow.
-    if (pending.length > pendingBefore) visited.add(value)
-  }
-  return undefined
+  const loss = instanceLoss(value)
+  if (loss !== undefined) throw new Error(loss)
+  if (types.isNativeError(value)) return [value.cause]
+  return isBuiltInType(value) ? collectionMembers(value) : Object.values(value)
 }
 
 /** Whether V8 stores the internal content of the object, and none of its properties. */
@@ -45,15 +29,6 @@ function isBuiltInType(value: object): boolean {
     types.isRegExp(value) ||
     types.isBoxedPrimitive(value)
   )
-}
-
-/** The values that V8 stores with an array or an instance. */
-function membersOf(value: object): Iterable<unknown>[] {
-  if (Array.isArray(value)) return [Object.values(value)]
-  if (types.isMap(value)) return [value.keys(), value.values()]
-  if (types.isSet(value)) return [value]
-  if (types.isNativeError(value)) return [[value.cause]]
-  return isBuiltInType(value) ? [] : [Object.values(value)]
 }
 
 function instanceLoss(value: object): string | undefined {

@@ -1,4 +1,5 @@
 import type { Log, LogEpoch } from '../../core/backend.js'
+import { withoutDepthLimit } from '../../core/depth.js'
 import { copyEntryOptions } from '../../core/entry.js'
 import { internalsOf } from '../../core/internals.js'
 import { entryIdAt } from '../../core/position.js'
@@ -70,7 +71,7 @@ export class DeadLetters<T> {
       index = targetLog.acceptEncoded(batch).lastIndex
       await targetLog.committed(index)
     } else {
-      index = await target.append(bytes ?? data, this.#optionsFor(entries[0]!, cause))
+      index = await withoutDepthLimit(() => target.append(bytes ?? data, this.#optionsFor(entries[0]!, cause)))
     }
 
     // The checkpoint must not pass the entry while power loss could still remove the dead letter.

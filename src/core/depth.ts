@@ -1,0 +1,127 @@
+/* The limit on how deeply a new value may be nested. Without one, the size of the stack would decide what can be read. */
+
+import { types } from '../util/builtins.js'
+import { isPlainObject } from '../util/plain-object.js'
+import { WalError } from './errors.js'
+
+/**
+ * A scalar has depth 0, and a container is one level deeper than its deepest member. With Node's default stack,
+ * v8.deserialize() and JSON.stringify() fail at a few thousand levels.
+ */
+export const MAX_DEPTH = 256
+
+/** Completes a sentence whose subject is the value. */
+export const TOO_DEEP = 'is nested more than 256 levels deep. Flatten it, or store it as text or bytes'
+
+const IS_LIFTED: unique symbol = Symbol.for('walrus-wal.depthLimitIsLifted')
+/** Global, because the encoding and the log may come from different copies of the package. */
+const scope = globalThis as { [IS_LIFTED]?: boolean }
+
+/**
+ * Lifts the limit while `encode` runs, for a value that is not new: one that was read from a log, or that was checked
+ * before we wrapped it. This is not an argument of the encoder, because a custom encoding may wrap a built-in one.
+ */
+export function withoutDepthLimit<Result>(encode: () => Result): Result {
+  const wasLifted = scope[IS_LIFTED] ?? false
+  scope[IS_LIFTED] = true
+  try {
+    return encode()
+  } finally {
+    scope[IS_LIFTED] = wasLifted
+  }
+}
+
+/** Call this for a value that is too deep. Throws WAL_INVALID_ENTRY, except within withoutDepthLimit(). */
+export function refuseIfNew(): void {
+  if (!scope[IS_LIFTED]) throw new WalError('WAL_INVALID_ENTRY', `The value ${TOO_DEEP}`)
+}
+
+/** `json` must be valid. */
+export function isJsonTooDeep(json: string): boolean {
+  if (json.length <= 2 * MAX_DEPTH || countUpToLimit(json, '{') + countUpToLimit(json, '[') <= MAX_DEPTH) return false
+
+  let depth = 0
+  for (let i = 0; i < json.length && depth <= MAX_DEPTH; i++) {
+    const character = json[i]
+    if (character === '"') i = closingQuote(json, i)
+    else if (character === '{' || character === '[') depth++
+    else if (character === '}' || character === ']') depth--
+  }
+  return depth > MAX_DEPTH
+}
+
+/** Most texts have too few brackets to be deep, and indexOf() finds that out many times faster than a loop. */
+function countUpToLimit(text: string, bracket: string): number {
+  let count = 0
+  for (let i = text.indexOf(bracket); i >= 0 && count <= MAX_DEPTH; i = text.indexOf(bracket, i + 1)) count++
+  return count
+}
+
+/** The position of the quote that ends the string which begins at `start`. `json` must be valid. */
+export function closingQuote(json: string, start: number): number {
+  for (let end = json.indexOf('"', start + 1); ; end = json.indexOf('"', end + 1)) {
+    let backslashes = 0
+    while (json[end - 1 - backslashes] === '\\') backslashes++
+    if (backslashes % 2 === 0) return end
+  }
+}
+
+/** Returns what an encoding stores inside an object other than a plain one, or undefined if it is no container. */
+type MembersOf = (value: object) => Iterable<unknown> | undefined
+
+/** What a custom encoding stores of a class instance is unknown, and an instance may refer to half of the heap. */
+export function collectionMembers(value: object): Iterable<unknown> | undefined {
+  if (Array.isArray(value)) return value
+  if (types.isMap(value)) return Array.from(value).flat()
+  return types.isSet(value) ? value : undefined
+}
+
+/**
+ * Walks a value in the order of v8.serialize(). Like that, it enters an object only the first time that it meets it, so
+ * a cycle is not deep. `membersOf` sees every object that is not plain, however deep it is.
+ */
+export function isValueTooDeep(data: unknown, membersOf: MembersOf = collectionMembers): boolean {
+  let isTooDeep = false
+  let visited: Set<object> | undefined
+  const pending: object[] = []
+  const depths: number[] = []
+  const enqueue = (member: unknown, depth: number) => {
+    if (typeof member !== 'object' || member === null) return
+    pending.push(member)
+    depths.push(depth)
+  }
+
+  enqueue(data, 1)
+  while (pending.length > 0) {
+    const value = pending.pop()!
+    const depth = depths.pop()!
+    if (visited?.has(value)) continue
+
+    const first = pending.length
+    if (isPlainObject(value)) {
+      // This is the common case, and for-in allocates no array.
+      for (const key in value) enqueue(value[key], depth + 1)
+    } else {
+      const members = membersOf(value)
+      if (members === undefined) continue
+      for (const member of members) enqueue(member, depth + 1)
+    }
+    if (depth > MAX_DEPTH) isTooDeep = true
+
+    // Only an object that contains others can be part of a cycle. Most contain none, and recording them would be slow.
+    if (pending.length === first) continue
+    visited ??= new Set()
+    visited.add(value)
+    reverseFrom(pending, first)
+  }
+  return isTooDeep
+}
+
+/** Makes the first member the next to be popped. */
+function reverseFrom(stack: object[], first: number): void {
+  for (let low = first, high = stack.length - 1; low < high; low++, high--) {
+    const member = stack[low]!
+    stack[low] = stack[high]!
+    stack[high] = member
+  }
+}
