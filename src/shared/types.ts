@@ -12,8 +12,9 @@ export interface ShareOptions<T = unknown, In = T, Functions = object>
   sync?: 'always' | undefined
   /**
    * Called when this process becomes the owner. Run consumers, shipping and compaction here, and stop when `signal`
-   * aborts. If it rejects, the process stays the owner, `health()` fails in every process, and it is not called again.
-   * Waits for consumers that are not running then reject with its error.
+   * aborts. If it rejects, its `signal` aborts, and it runs again with a new one after 250 ms, doubling up to 10 s.
+   * Between attempts, waits for consumers that are not running reject with its error. `health()` fails in every process
+   * until an attempt has resolved or lasted for 10 s.
    */
   onOwner?: ((owned: Wal<T, In>, signal: AbortSignal) => unknown) | undefined
   /**

@@ -253,7 +253,7 @@ export class ErrorPolicy<T> {
 
   /**
    * Whether the error only means that a log's owner is overloaded or full. That ends by itself, and says nothing about
-   * the entries either. A run in `onOwner` must outlast it, because nothing would start that run again.
+   * the entries either. A run in `onOwner` must outlast it, or all other work of `onOwner` would restart too.
    */
   #isOwnerBusy(error: unknown): boolean {
     if (!(error instanceof WalError)) return false
