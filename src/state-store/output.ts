@@ -1,3 +1,4 @@
+import { settledIndex } from '../core/capabilities.js'
 import { checkExpectedVersion, conditionalEntryRules, copyEntryOptions } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import { STATE_STORE_NAME } from '../core/internals.js'
@@ -16,6 +17,14 @@ export interface Refusal {
 
 /** Appends results. The sequence of the store's producer tells which commit was the last to reach this log. */
 export class Output extends StoreLog {
+  /** The last index of the batch that append() was last called with, once the log has accepted it. */
+  #batchEnd = Infinity
+
+  /** Becomes true in the same step in which readers can get that batch, and so before append() resolves. */
+  get isBatchDurable(): boolean {
+    return settledIndex(this.log) >= this.#batchEnd
+  }
+
   /** Validates and copies, so that the caller may go on changing its objects. */
   encode(data: unknown, options: ConditionalEntryOptions | undefined): EncodedResult {
     if (options === undefined) return { data: this.log.encode(data) }
@@ -34,6 +43,7 @@ export class Output extends StoreLog {
   /** Durably appends the batch that `mark` announces. `previous` is the mark of the commit before it. */
   async append(results: readonly EncodedResult[], mark: Required<Mark>, previous: Mark): Promise<Refusal | undefined> {
     const { log } = this
+    this.#batchEnd = Infinity
     do {
       if (this.mustDrain) await this.wait(log.drained())
       // Otherwise the new sequence would hide that the output has been truncated since the last batch.
@@ -42,7 +52,8 @@ export class Output extends StoreLog {
 
     try {
       const producer = { id: STATE_STORE_NAME, sequence: BigInt(mark.sequence) }
-      log.acceptEncoded(results, { producer, transactionId: mark.batch.transactionId })
+      const { transactionId } = mark.batch
+      this.#batchEnd = log.acceptEncoded(results, { producer, transactionId, needsSync: true }).lastIndex
     } catch (error) {
       return { error }
     }
