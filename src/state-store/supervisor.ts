@@ -57,8 +57,14 @@ export class Supervisor implements AttachedStateStore {
 
   // ---- space
 
+  /** Set while a log is full. */
+  get spaceError(): WalError | undefined {
+    return this.#logs.find(({ log }) => log.status === 'paused')?.spaceError
+  }
+
   assertSpace(): void {
-    for (const { spaceError } of this.#logs) if (spaceError !== undefined) throw spaceError
+    const { spaceError } = this
+    if (spaceError !== undefined) throw spaceError
   }
 
   onFull(listener: (error: WalError) => void): void {
@@ -75,7 +81,7 @@ export class Supervisor implements AttachedStateStore {
   }
 
   get #isFull(): boolean {
-    return this.#logs.some(({ log }) => log.status === 'paused')
+    return this.spaceError !== undefined
   }
 
   // ---- failure
