@@ -1,7 +1,7 @@
 import type { ReadableLog } from '../core/backend.js'
 import { reasonOf, WalError } from '../core/errors.js'
 import { internalsOf, type WalInternals } from '../core/internals.js'
-import { keyRule } from '../core/keys.js'
+import { scopeRule } from '../core/keys.js'
 import { isLostBefore, originIndex, parsePosition } from '../core/position.js'
 import type { Entry, ReadableWal, WalReader } from '../core/types.js'
 import { checkOptions, objectWith, oneOf, rules, show, wrongType } from '../core/validate.js'
@@ -44,7 +44,7 @@ export interface ReadModelOptions<T> {
    */
   apply: (entry: Entry<T>) => void
   /** Applies only the entries whose key starts with this text. A database keeps the prefix that it was built with. */
-  keyPrefix?: string | undefined
+  keyPrefix?: string
   /**
    * With `'start'`, an empty database is built from the entries that retention or truncation has left. By default, a log
    * that has lost its first entries is refused, because the tables would silently lack them.
@@ -88,7 +88,7 @@ export function readModel<T>(wal: ReadableWal<T>, options: ReadModelOptions<T>):
   checkOptions('readModel()', options, {
     database: { ...objectWith('exec', 'prepare'), required: true },
     apply: { ...rules.function, required: true },
-    keyPrefix: keyRule,
+    keyPrefix: scopeRule,
     from: oneOf('start'),
     skipGaps: rules.boolean,
   })

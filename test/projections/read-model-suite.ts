@@ -375,7 +375,7 @@ export function readModelSuite(connect: (path: string) => Database): void {
     const wal = await open()
     await fill(wal, 1)
     await sums(wal).catchUp()
-    await walError(sums(wal, { keyPrefix: undefined }).catchUp(), 'WAL_MISMATCH')
+    await walError(sums(wal, { keyPrefix: 'other' }).catchUp(), 'WAL_MISMATCH')
   })
 
   it("stays valid after a power loss with sync: 'never'", async () => {

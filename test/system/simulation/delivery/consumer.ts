@@ -210,7 +210,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
       directory: plan.isOnFollower ? '/follower-state' : undefined,
       checkpointIntervalMs: plan.checkpointIntervalMs,
       stallTimeoutMs: plan.stallTimeoutMs,
-      keyPrefix: plan.filter === 'prefix' ? 'k1' : undefined,
+      ...(plan.filter === 'prefix' && { keyPrefix: 'k1' }),
       filter: plan.filter === 'data' ? ({ data }) => passesFilter(plan, data) : undefined,
       filterMetadata: plan.filter === 'metadata' ? ({ key }) => passesFilter(plan, { key }) : undefined,
     })
