@@ -47,6 +47,8 @@ export class Checkpoint {
   readonly location: string
   /** See `RunHooks.beforeCheckpoint`. */
   beforeWrite: (() => Promise<void>) | undefined
+  /** Set for project(). Its instances all store positions that the view has had, so any may overwrite another's. */
+  hasSeveralWriters = false
   readonly #config: CheckpointConfig
   #mayBeOutdated = false
   /** The stored record is unusable, so the first write replaces it. */
@@ -320,7 +322,7 @@ export class Checkpoint {
     // Both can change during the write, which must then not mark the new values as stored.
     const failure = this.#failure
     const seek = this.#unstoredSeek
-    const takeOver = this.#takesOver && seek !== undefined
+    const takeOver = this.hasSeveralWriters || (this.#takesOver && seek !== undefined)
     const hasMoved = position !== this.#stored
     const hasChanged = hasMoved || failure !== this.#storedFailure
     if (this.#ended || position === undefined || !hasChanged) return
@@ -333,7 +335,9 @@ export class Checkpoint {
       await store.store(name, record, { replace: this.#replace, takeOver })
     } catch (error) {
       // Another process is writing right now. A later attempt must not stop that one too.
-      if ((error as WalError).code === 'WAL_CONSUMER_ACTIVE') this.#takesOver = false
+      const isConflict = (error as WalError).code === 'WAL_CONSUMER_ACTIVE'
+      if (isConflict) this.#takesOver = false
+      if (isConflict && this.hasSeveralWriters) return
       this.#writeError = error
       throw error
     }

@@ -83,6 +83,8 @@ interface Failure {
   readonly attempt: number
   /** How often the backoff has doubled. Unlike `attempt`, it includes entries that have expired or left the log since. */
   readonly earlierFailures: number
+  /** The text of the log line, if it was not an entry that failed. */
+  readonly message?: string
 }
 
 interface FailedCall extends Failure, CallFailure {
@@ -226,6 +228,11 @@ export class ErrorPolicy<T> {
     throw failure.error
   }
 
+  /** Reports a failure that is retried whatever the options say. */
+  retryAnyway(failure: Failure, message: string): Retry {
+    return this.#retry({ ...failure, message })
+  }
+
   // ---- deciding
 
   async #decide(failed: FailedCall): Promise<RunDecision | RetryAfter> {
@@ -299,12 +306,13 @@ export class ErrorPolicy<T> {
 
   // ---- retrying
 
-  #retry({ index, error, attempt, earlierFailures }: Failure, reason?: RetryReason, retryAfterMs = 0): Retry {
+  #retry(failure: Failure, reason?: RetryReason, retryAfterMs = 0): Retry {
+    const { index, error, attempt, earlierFailures, message = 'entry failed, retrying' } = failure
     const { state, emit } = this.#config
     const delayMs = Math.max(this.#backoffMs(earlierFailures + 1), retryAfterMs)
     const level = earlierFailures + 1 < PERSISTENT_ATTEMPTS ? 'warn' : 'error'
 
-    state.warn({ err: error, index, attempt, delayMs }, 'entry failed, retrying', level)
+    state.warn({ err: error, index, attempt, delayMs }, message, level)
     emit('retry', { index, error, attempt, delayMs })
     return { delayMs, error, reason }
   }

@@ -54,7 +54,7 @@ export class HandlerCaller<T> {
     const hasEntries = entries.length > 0
     const position = formatPosition(resumeAt)
     const chunk = Object.assign(entries, { firstIndex, lastIndex, position })
-    const { signal, dispose } = this.#createSignal(firstIndex)
+    const { signal, dispose } = this.createSignal(firstIndex)
 
     let result: CallResult = 'done'
     try {
@@ -90,7 +90,7 @@ export class HandlerCaller<T> {
   }
 
   /** Combines the run's signal with `handlerTimeoutMs`. */
-  #createSignal(index: number): { signal: AbortSignal; dispose?: () => void } {
+  createSignal(index: number): { signal: AbortSignal; dispose?: () => void } {
     const { state, control, timeoutMs, ref } = this.#config
     if (timeoutMs === Infinity) return { signal: control.signal }
 

@@ -2,7 +2,7 @@ import type { Position } from '../../core/backend.js'
 import { WalError } from '../../core/errors.js'
 import type { WriteSchedule } from '../checkpoints/checkpoint.js'
 import type { ConsumerReader, ReadContext } from '../state/reader.js'
-import type { ConsumerState } from '../state/state.js'
+import type { ConsumerState, Start } from '../state/state.js'
 
 export interface RunControlConfig<T> {
   state: ConsumerState<T>
@@ -99,6 +99,10 @@ export class RunControl<T> {
 
   endWaits(): void {
     for (const end of this.#waits) end()
+  }
+
+  seekToView(target: Start): void {
+    this.#config.state.seekToView(target, this.#config.schedule)
   }
 
   /** Moves the checkpoint, unless a seek() has followed `context`. Throws if the last checkpoint write has failed. */

@@ -16,6 +16,8 @@ export class DeliveryStatus {
   lingerMs = 0
   /** The failures of a run without `concurrency`. */
   sequential = new RetryState()
+  /** The monotonic time at which project() asked its view for the position, until the call ends. */
+  askedViewAt: number | undefined
   #lanes: Lanes | undefined
   readonly #clock: Clock
   readonly #pendingSince: () => number | undefined
@@ -73,7 +75,8 @@ export class DeliveryStatus {
   /** The monotonic time at which the stall timer started, or Infinity if the run waits for nothing. */
   get #waitingSince(): number {
     const failingSince = this.#recent.size > 0 ? this.#failingSince : Infinity
-    return Math.min(this.#pendingSince() ?? Infinity, failingSince, this.#lanes?.busySince ?? Infinity)
+    const busySince = this.#lanes?.busySince ?? this.askedViewAt ?? Infinity
+    return Math.min(this.#pendingSince() ?? Infinity, failingSince, busySince)
   }
 
   /** When the wait for a successful call began. A stall must not end because its call fails, or its entry is given up. */

@@ -14,6 +14,8 @@ export interface ConsumerReaderConfig<T> {
   schedule: WriteSchedule
   /** Whether waiting for new entries keeps the process alive. */
   ref: boolean
+  /** See `ActiveReader`. */
+  followsView?: boolean
   onSeek?: () => void
 }
 
@@ -49,6 +51,10 @@ export class ConsumerReader<T> implements ActiveReader {
 
   constructor(config: ConsumerReaderConfig<T>) {
     this.#config = config
+  }
+
+  get followsView(): boolean | undefined {
+    return this.#config.followsView
   }
 
   get isClosed(): boolean {

@@ -40,6 +40,8 @@ export function resolveStart({ log, history }: { log: ReadableLog<unknown>; hist
 }
 
 export interface ActiveReader {
+  /** Whether it belongs to project(), so that only the view may move the checkpoint. */
+  readonly followsView?: boolean | undefined
   /** Called by seek(). The reader discards what it has read. */
   interrupt(): void
 }
@@ -88,6 +90,8 @@ export class ConsumerState<T> {
   #givenUpEntries = 0
   /** A seek target that only the next read can resolve or reject. */
   #pendingSeek: Start | undefined
+  /** Set from a call of project() until the checkpoint is at a position that its view has reported. */
+  #isUnconfirmed = false
   /** Stored for `'start'` before the first read. */
   #provisionalStart: Position | undefined
   /** A checkpoint beyond the end of a follower. The follower may lag, or its log may have been restored. */
@@ -232,6 +236,8 @@ export class ConsumerState<T> {
     }
 
     this.#reader = reader
+    this.#isUnconfirmed = reader.followsView ?? false
+    this.checkpoint.hasSeveralWriters = reader.followsView ?? false
     this.#runFailure = undefined
     this.checkpoint.clearErrors(schedule)
     this.hold()
@@ -372,7 +378,8 @@ export class ConsumerState<T> {
   }
 
   hasProcessed(index: number, start?: Start): boolean {
-    return !this.isReloading && this.processedIndex(start) >= index && this.positionError === undefined
+    if (this.isReloading || this.#isUnconfirmed) return false
+    return this.processedIndex(start) >= index && this.positionError === undefined
   }
 
   lagEntries(start?: Start): number {
@@ -387,7 +394,7 @@ export class ConsumerState<T> {
   /** The error that reads fail with until seek() is called. */
   get positionError(): WalError | undefined {
     const { current, loadError } = this.checkpoint
-    if (this.#pendingSeek !== undefined) return undefined
+    if (this.#pendingSeek !== undefined || this.#isUnconfirmed) return undefined
     return loadError ?? (current && this.#checkHistory(current))
   }
 
@@ -468,6 +475,22 @@ export class ConsumerState<T> {
 
   /** An invalid target is reported by the next read. */
   seek(target: Start, schedule: WriteSchedule): void {
+    if (this.#reader?.followsView) this.warn({}, 'seek() ignored: project() continues where its view is', 'error')
+    else this.#seek(target, schedule)
+  }
+
+  /** Keeps waitForProcessed() from resolving until a seek is complete, or a reader other than project() starts. */
+  distrustCheckpoint(): void {
+    this.#isUnconfirmed = true
+  }
+
+  /** The seek of project(). A target that is not in the log confirms nothing. */
+  seekToView(target: Start, schedule: WriteSchedule): void {
+    this.distrustCheckpoint()
+    this.#seek(target, schedule)
+  }
+
+  #seek(target: Start, schedule: WriteSchedule): void {
     if (this.checkpoint.loadError?.code === 'WAL_UNSUPPORTED_VERSION') throw this.checkpoint.loadError
 
     if (!this.isActive) this.checkpoint.takeOver()
@@ -543,6 +566,7 @@ export class ConsumerState<T> {
   #moveTo(position: Position, schedule: WriteSchedule): void {
     const { log, checkpoint, history } = this
     const { index } = position
+    this.#isUnconfirmed = false
     checkpoint.seek(position, schedule)
     if (index <= log.committedIndex) return
 

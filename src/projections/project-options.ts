@@ -1,0 +1,44 @@
+import { runRules } from '../consumers/consumer.js'
+import type { ConsumerChunk, HandlerContext, RunOptions } from '../core/types.js'
+import { optionsOf, rules } from '../core/validate.js'
+
+/** Options for `project()`. */
+export interface ProjectOptions<T>
+  extends Pick<RunOptions<T>, 'signal' | 'handlerTimeoutMs' | 'chunkMaxEntries' | 'chunkMaxBytes'> {
+  /**
+   * Returns the position that `apply` has stored last, or null or undefined if there is none. Read it from the server
+   * that `apply` writes to, not from a replica or a cache. A slow call can still be running when `apply` is called.
+   */
+  readPosition(context: {
+    readonly signal: AbortSignal
+  }): PromiseLike<string | null | undefined> | string | null | undefined
+  /**
+   * One transaction: if the stored position equals `entries.previousPosition`, applies the entries, stores
+   * `entries.position` and returns true. Otherwise it changes nothing and returns false. The database must make that
+   * comparison atomic with the writes, because an earlier call that has failed here can still commit there.
+   *
+   * `previousPosition` is undefined for an empty view. `entries` is empty if filters have skipped the whole chunk, and
+   * its position must be stored all the same.
+   */
+  apply(
+    entries: ConsumerChunk<T> & { readonly previousPosition: string | undefined },
+    context: HandlerContext,
+  ): PromiseLike<boolean> | boolean
+  /** The backoff after an error, as in {@link RunOptions.retry}. Default: from 100 ms to 10 s. */
+  retry?: Pick<NonNullable<RunOptions<T>['retry']>, 'minDelayMs' | 'maxDelayMs' | 'jitter'> | undefined
+}
+
+export function projectRules() {
+  const { signal, handlerTimeoutMs, chunkMaxEntries, chunkMaxBytes, retry } = runRules
+  const { attempts, whenExhausted, ...delays } = retry.options!
+  const required = { ...rules.function, required: true as const }
+  return {
+    readPosition: required,
+    apply: required,
+    signal,
+    handlerTimeoutMs,
+    chunkMaxEntries,
+    chunkMaxBytes,
+    retry: optionsOf(delays),
+  }
+}

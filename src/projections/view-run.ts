@@ -1,0 +1,196 @@
+import type { RunScope } from '../consumers/delivery/run-scope.js'
+import type { ViewReader } from '../consumers/delivery/view-hook.js'
+import { RetryState } from '../consumers/state/retry-state.js'
+import { settledIndex } from '../core/capabilities.js'
+import { WalError } from '../core/errors.js'
+import { formatPosition, originIndex, parseEntryId } from '../core/position.js'
+import type { ConsumerChunk, HandlerContext, RetryAfter, RunDecision } from '../core/types.js'
+import { show, wrongType } from '../core/validate.js'
+import { abortable } from '../util/abort.js'
+import type { ProjectOptions } from './project-options.js'
+
+/** A server that has lost commits tells nobody, and on a quiet log no call of apply() would notice. */
+const CHECK_INTERVAL_MS = 3000
+
+/** Repeats a chunk after the backoff, and never halves it. */
+const RETRY_WHOLE: RetryAfter = { retryAfterMs: 0 }
+
+/** The result of reading the view's position. After a failure, the next attempt is due in `delayMs`. */
+type Check = 'unchanged' | 'moved' | 'cancelled' | { readonly delayMs: number }
+
+/**
+ * What project() adds to a consumer's run: it seeks to wherever the view says that it is.
+ *
+ * Invariant: the checkpoint is a position that the view has had, and the next chunk is read from there. It moves only by
+ * such a seek, or after apply() has returned true in time. apply() compares the view with that position, so a late
+ * commit, a lost one or an outdated read can only cause a `false`, and never a repeated or skipped entry.
+ */
+export class ViewRun<T> implements ViewReader<T> {
+  readonly #scope: RunScope<T>
+  readonly #view: Pick<ProjectOptions<T>, 'readPosition' | 'apply'>
+  /** The target of the last seek, as the view spells it. Undefined if the next check must seek in any case. */
+  #target: { readonly text: string | undefined; readonly index: number } | undefined
+  /** The failures of readPosition(). */
+  readonly #retry = new RetryState()
+  /** Cancels the check in flight. */
+  #checking: AbortController | undefined
+  /** Whether the run itself is using the view, so that the periodic check is left out. */
+  #isBusy = false
+  /** Thrown to the run for the last `false`. */
+  #refusal: WalError | undefined
+
+  constructor(scope: RunScope<T>, view: Pick<ProjectOptions<T>, 'readPosition' | 'apply'>) {
+    this.#scope = scope
+    this.#view = view
+  }
+
+  async next() {
+    const { reader, control } = this.#scope
+    if (this.#target === undefined) {
+      await this.#checkUntilAnswered()
+      this.#checkPeriodically().catch(error => control.fail(error))
+    }
+
+    try {
+      return await reader.next()
+    } catch (error) {
+      if (!(error instanceof WalError && error.code === 'WAL_TRUNCATED')) throw error
+      // The view may not be affected: another instance has applied the deleted entries, or none the truncated ones.
+      this.#target = undefined
+      await this.#whileBusy(() => this.#checkUntilAnswered())
+      return reader.next()
+    }
+  }
+
+  /** The handler of the run. It throws after `false`, so that the checkpoint stays. */
+  handle(chunk: ConsumerChunk<T>, context: HandlerContext): Promise<void> {
+    const { state, control } = this.#scope
+    const previousPosition = this.#expectedPosition
+
+    return this.#whileBusy(async () => {
+      // Otherwise, power loss could leave the view ahead of a log that does not sync every commit.
+      if (settledIndex(state.log) < chunk.lastIndex) await state.log.durable(chunk.lastIndex)
+      context.signal.throwIfAborted()
+
+      const isApplied: unknown = await this.#view.apply(Object.assign(chunk, { previousPosition }), context)
+      if (typeof isApplied !== 'boolean') {
+        const message = `apply() must return true if it has stored entries.position, and otherwise false, got ${show(isApplied)}`
+        throw control.fail(wrongType(message))
+      }
+      if (isApplied) return state.delivery.endRetry(this.#retry)
+
+      const message = `apply() of '${state.name}' returned false for the position that readPosition() returns (${previousPosition}). Check that both use the same server, and that apply() accepts an empty view if previousPosition is undefined.`
+      this.#refusal = new WalError('WAL_MISMATCH', message)
+      throw this.#refusal
+    })
+  }
+
+  /** The error policy of the run. If the view has moved, the run abandons the chunk, and ignores the decision. */
+  onError(error: unknown): Promise<RunDecision | RetryAfter> | 'stop' {
+    const { state, control } = this.#scope
+    if (control.failure !== undefined) return 'stop'
+    const isRefusal = error === this.#refusal
+
+    return this.#whileBusy(async () => {
+      const check = await this.#check()
+      if (check === 'unchanged') return isRefusal ? RETRY_WHOLE : 'split'
+
+      if (!isRefusal) state.warn({ err: error }, 'apply() failed, continuing at the position of the view')
+      await this.#checkUntilAnswered(check)
+      return RETRY_WHOLE
+    })
+  }
+
+  /** The position from which the next chunk is read. */
+  get #expectedPosition(): string | undefined {
+    const { checkpoint, hasPendingSeek } = this.#scope.state
+    const { text, index } = this.#target!
+    return hasPendingSeek || checkpoint.current!.index === index ? text : formatPosition(checkpoint.current!)
+  }
+
+  /** Cancels a periodic check, whose answer would be outdated, and which may hang on a dead connection. */
+  async #whileBusy<R>(work: () => Promise<R>): Promise<R> {
+    this.#checking?.abort()
+    this.#isBusy = true
+    try {
+      return await work()
+    } finally {
+      this.#isBusy = false
+    }
+  }
+
+  // ---- reading the position
+
+  async #checkPeriodically(): Promise<void> {
+    const { reader, control } = this.#scope
+    for (let delayMs = CHECK_INTERVAL_MS; !reader.isClosed; ) {
+      const isDue = await control.wait(delayMs)
+      const check = isDue && !this.#isBusy ? await this.#check() : undefined
+      delayMs = typeof check === 'object' ? check.delayMs : CHECK_INTERVAL_MS
+    }
+  }
+
+  async #checkUntilAnswered(last?: Check): Promise<void> {
+    const { reader, control } = this.#scope
+    for (let check = last ?? (await this.#check()); typeof check === 'object'; check = await this.#check())
+      if (!reader.isClosed) await control.wait(check.delayMs)
+  }
+
+  /** Reads the position once, and seeks to it if necessary. Throws if it is not a position. */
+  async #check(): Promise<Check> {
+    const { state, reader, caller } = this.#scope
+    if (reader.isClosed) return 'cancelled'
+
+    const { delivery } = state
+    const index = state.processedIndex() + 1
+    const checking = new AbortController()
+    const isCancelled = () => checking.signal.aborted || reader.isClosed
+    const { signal, dispose } = caller.createSignal(index)
+    this.#checking = checking
+    delivery.askedViewAt = state.clock.monotonic()
+
+    let position: unknown
+    try {
+      // A read changes nothing, so nobody has to wait for one that ignores its signal.
+      const answer = Promise.resolve(this.#view.readPosition({ signal }))
+      position = await abortable(abortable(answer, signal), checking.signal)
+    } catch (error) {
+      return isCancelled() ? 'cancelled' : this.#reportFailure(error, index)
+    } finally {
+      dispose?.()
+      if (this.#checking === checking) delivery.askedViewAt = undefined
+    }
+
+    if (isCancelled()) return 'cancelled'
+    delivery.endRetry(this.#retry)
+    return this.#moveTo(position ?? undefined)
+  }
+
+  #reportFailure(error: unknown, index: number): Check {
+    const { state, policy } = this.#scope
+    const earlierFailures = this.#retry.failures++
+    const failure = { entries: [], index, error, attempt: this.#retry.failures, earlierFailures }
+    state.delivery.retry(this.#retry, { index, error, since: state.clock.now() })
+    return policy.retryAnyway(failure, 'readPosition() failed, retrying')
+  }
+
+  /** A seek counts as progress and ends the backoff, so there is none unless the position differs. */
+  #moveTo(text: unknown): Check {
+    const { state, control } = this.#scope
+    const { epochs } = state.history
+    if (this.#target !== undefined && text === this.#expectedPosition) return 'unchanged'
+
+    if (text !== undefined && (typeof text !== 'string' || parseEntryId(text, epochs) === undefined))
+      throw wrongType(`readPosition() must return what apply() has stored, or null or undefined, got ${show(text)}`)
+
+    // Unlike 'start', the origin fails with WAL_TRUNCATED if the log has lost its first entries.
+    const index = text === undefined ? originIndex(epochs) - 1 : state.history.parse(text).index
+    const checkpointIndex = state.checkpoint.current?.index ?? 0
+    if (index < checkpointIndex)
+      state.warn({ index, checkpointIndex }, 'view is behind its checkpoint, applying entries again')
+
+    this.#target = { text, index }
+    control.seekToView(text === undefined ? { kind: 'index', index: index + 1 } : { kind: 'position', position: text })
+    return 'moved'
+  }
+}

@@ -1,0 +1,441 @@
+import { describe, expect, it, vi } from 'vitest'
+import { health, type ProjectOptions, project, type Wal, WalError } from '../../src/index.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { filled, keep, withBatches, withUndecodable } from '../consumers/fixtures.js'
+import { fill, range, runUntil } from '../consumers/helpers.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+import { type LogOptions, openLog } from '../helpers/open-log.js'
+import { turns, until, walError } from '../helpers/waiting.js'
+import { type Fault, ModelView } from './model-view.js'
+
+const never = () => new Promise<never>(() => {})
+const appendEach = (wal: Wal<string>, count: number) => Promise.all(range(1, count).map(() => wal.append('e')))
+const failsAt = (bad: number) => (entries: readonly { index: number }[]) =>
+  entries.some(({ index }) => index === bad) ? ('refused' as const) : undefined
+
+/** A log of ten entries that the view has applied, on a clock that the test advances. Nothing is running. */
+async function projected(options: LogOptions = {}) {
+  const { logger, lines } = fakeLogger()
+  const clock = new ManualClock()
+  const wal = keep(await openLog(undefined, { clock, logger, ...options }))
+  const view = new ModelView()
+  await fill(wal, 10)
+  const run = view.start(wal.consumer('view'))
+  await run.caughtUp()
+  await run.stop()
+  await run.consumer.close()
+
+  async function pass(delayMs: number) {
+    await turns(10)
+    clock.advance(delayMs)
+    await turns(20)
+  }
+  return { wal, view, pass, lines }
+}
+
+describe('exactness', () => {
+  it.each([1, 2, 3, 4, 5])(
+    'survives late, unanswered, resent and lost commits of two instances (seed %i)',
+    async seed => {
+      let state = seed
+      const random = () => {
+        state = (Math.imul(state, 1664525) + 1013904223) >>> 0
+        return state / 2 ** 32
+      }
+      const wal = await filled(0)
+      const view = new ModelView()
+      view.fault = () => {
+        if (random() < 0.05) view.loseCommits(3)
+        return (['late', 'refused', 'unanswered', 'resent'] as Fault[])[Math.floor(random() * 12)]
+      }
+      const runs = ['a', 'b'].map(name => view.start(wal.consumer(name), { chunkMaxEntries: 7 }))
+      for (let round = 0; round < 40; round++) {
+        await appendEach(wal, 10)
+        await turns(3)
+      }
+
+      view.fault = () => undefined
+      await wal.append('last')
+      await Promise.all(runs.map(run => run.caughtUp()))
+      expect(view.indexes).toEqual(range(1, 401))
+      await Promise.all(runs.map(run => run.stop()))
+    },
+  )
+
+  it('applies commits again that were lost while the log is quiet', async () => {
+    const { wal, view, pass, lines } = await projected()
+    view.start(wal.consumer('view'))
+    await pass(0)
+    view.loseCommits()
+    await pass(3000)
+    await until(() => view.indexes.length === 10)
+    expect(lines).toContainEqual(expect.objectContaining({ message: expect.stringContaining('view is behind') }))
+  })
+
+  it('neither waits for a periodic read nor uses its outdated answer', async () => {
+    const { wal, view, pass } = await projected()
+    const readPosition = vi.fn(view.readPosition)
+    const run = view.start(wal.consumer('view'), { readPosition })
+    await pass(0)
+    let answer = (_: null) => {}
+    readPosition.mockReturnValueOnce(new Promise(resolve => (answer = resolve)))
+    await pass(3000)
+
+    await wal.append('e')
+    await run.caughtUp()
+    answer(null)
+    await pass(0)
+    expect([readPosition.mock.calls.length, view.sizes.at(-1), run.consumer.checkpointIndex]).toEqual([2, 1, 11])
+  })
+
+  it('counts a call once that commits after handlerTimeoutMs, and starts no other before it has settled', async () => {
+    const { wal, view, pass } = await projected()
+    let finish = () => {}
+    const apply = vi.fn<ProjectOptions<string>['apply']>(view.apply).mockImplementationOnce(async entries => {
+      await new Promise<void>(resolve => (finish = resolve))
+      return view.apply(entries)
+    })
+    const run = view.start(wal.consumer('view'), { apply, handlerTimeoutMs: 100 })
+    await wal.append('e')
+    await pass(100)
+    await wal.append('e')
+    await pass(10_000)
+    expect(apply.mock.calls.map(([, { signal }]) => signal.reason.code)).toEqual(['WAL_TIMEOUT'])
+
+    finish()
+    await run.caughtUp()
+    expect(view.indexes).toEqual(range(1, 12))
+  })
+
+  it('ignores the checkpoint, `from` and seek()', async () => {
+    const { wal, view, lines } = await projected()
+    view.loseCommits()
+    const run = view.start(wal.consumer('view', { from: 'end' }))
+    await run.caughtUp()
+    for (const target of [1, 'end'] as const) {
+      await wal.append('e')
+      run.consumer.seek(target)
+      await run.caughtUp()
+    }
+    expect(view.indexes).toEqual(range(1, 12))
+    expect(lines.filter(({ message }) => message?.startsWith('seek() ignored'))).toHaveLength(2)
+  })
+
+  it('stores the position of empty chunks', async () => {
+    const wal = await filled(5)
+    const view = new ModelView()
+    await view.start(wal.consumer('view', { keyPrefix: 'refund/' })).caughtUp()
+    expect([view.indexes, view.position]).toEqual([[], await wal.entryId(5)])
+  })
+
+  it('starts an empty view at the startIndex of the log', async () => {
+    const view = new ModelView()
+    await view.start((await filled(2, { startIndex: 100 })).consumer('view')).caughtUp()
+    expect(view.indexes).toEqual([100, 101])
+  })
+
+  it('applies only durable entries', async () => {
+    const wal = await filled(3, { sync: 'never' })
+    const view = new ModelView()
+    const durable: number[] = []
+    view.fault = () => void durable.push(wal.durableIndex)
+    await view.start(wal.consumer('view')).caughtUp()
+    expect(durable).toEqual([3])
+  })
+})
+
+describe('errors', () => {
+  it('applies everything before a bad entry, names it, and continues with corrected code', async () => {
+    const wal = await filled(0)
+    await appendEach(wal, 1000)
+    const view = new ModelView()
+    view.fault = failsAt(701)
+    const run = view.start(wal.consumer('view'))
+    await until(() => wal.consumers()[0]!.state === 'retrying' && view.sizes.length > 40)
+    expect(wal.consumers()[0]).toMatchObject({ failedIndex: 701, checkpointIndex: 700 })
+    expect(view.indexes).toEqual(range(1, 700))
+    await run.stop()
+
+    view.fault = () => undefined
+    await view.start(run.consumer).caughtUp()
+    expect(view.indexes).toEqual(range(1, 1000))
+  })
+
+  it('halves the chunk for a server with a size limit, and lets it grow again', async () => {
+    const wal = await filled(0)
+    await appendEach(wal, 3000)
+    const view = new ModelView()
+    view.fault = entries => (entries.length > 50 && entries.firstIndex < 500 ? 'refused' : undefined)
+    await view.start(wal.consumer('view')).caughtUp()
+    expect(view.indexes).toEqual(range(1, 3000))
+    expect(Math.max(...view.sizes.slice(-3))).toBeGreaterThan(100)
+  })
+
+  it('keeps batches whole', async () => {
+    const wal = await withBatches(3, 3, 3)
+    const view = new ModelView()
+    view.fault = failsAt(5)
+    view.start(wal.consumer('view'), { chunkMaxEntries: 2 })
+    await until(() => view.sizes.length > 5)
+    expect([view.indexes, new Set(view.sizes)]).toEqual([[1, 2, 3], new Set([3])])
+  })
+
+  it('backs off in an outage, logs both errors, and neither calls apply() nor halves the chunk', async () => {
+    const { wal, view, pass, lines } = await projected()
+    const run = view.start(wal.consumer('view'), { retry: { minDelayMs: 100, maxDelayMs: 400 } })
+    const delays: number[] = []
+    run.consumer.on('retry', ({ delayMs }) => delays.push(delayMs))
+    await pass(0)
+    view.isDown = true
+    view.sizes.length = 0
+    await appendEach(wal, 8)
+    for (const delayMs of [100, 200, 400]) await pass(delayMs)
+    expect([delays, view.sizes]).toEqual([[100, 200, 400, 400], [8]])
+    expect(new Set(lines.flatMap(({ err }) => (err as Error)?.message ?? []))).toEqual(
+      new Set(['connection refused', 'request failed']),
+    )
+
+    view.isDown = false
+    for (const delayMs of [400, 100]) await pass(delayMs)
+    expect([view.indexes, view.sizes]).toEqual([range(1, 18), [8, 8]])
+  })
+
+  it.each(['readPosition', 'apply'] as const)('retries %s() whatever it throws', async name => {
+    const errors = [
+      new WalError('WAL_TRUNCATED', 'another log'),
+      new WalError('WAL_CLOSED', ''),
+      new TypeError(),
+      undefined,
+    ]
+    const view = new ModelView()
+    const flaky = (entries: never) => {
+      if (errors.length > 0) throw errors.shift()
+      return view[name](entries)
+    }
+    await view.start((await filled(1)).consumer('view'), { [name]: flaky }).caughtUp()
+    expect([view.indexes, errors]).toEqual([[1], []])
+  })
+
+  it('gives up a readPosition() that hangs after handlerTimeoutMs', async () => {
+    const { wal, view, pass } = await projected()
+    const readPosition = vi.fn(view.readPosition).mockImplementationOnce(never)
+    const run = view.start(wal.consumer('view'), { readPosition, handlerTimeoutMs: 100 })
+    await pass(100)
+    await pass(1)
+    await run.caughtUp()
+  })
+
+  it('backs off and stalls if apply() returns false although the position is right', async () => {
+    const { wal, view, pass } = await projected()
+    const apply = vi.fn(() => false)
+    view.start(wal.consumer('view', { stallTimeoutMs: 100 }), { apply })
+    await appendEach(wal, 2)
+    for (const delayMs of [60, 60]) await pass(delayMs)
+    expect(apply).toHaveBeenCalledTimes(3)
+    expect(health(wal).reasons).toEqual([expect.stringMatching(/stalled.*apply\(\) of 'view' returned false/)])
+  })
+
+  it.each([undefined, 1, 'OK'])('rejects at once if apply() returns %j', async result => {
+    const wal = await withBatches(1, 1)
+    const apply = vi.fn(async () => result as never)
+    const { running, consumer } = new ModelView().start(wal.consumer('view'), { apply })
+    await expect(running).rejects.toThrow(/apply\(\) must return true/)
+    expect([apply.mock.calls.length, consumer.checkpointIndex, health(wal).ok]).toEqual([1, 0, false])
+  })
+
+  it.each(['', '7', 7, Buffer.from('a')])('rejects if readPosition() returns %j', async result => {
+    const run = new ModelView().start((await filled(1)).consumer('view'), { readPosition: () => result as never })
+    await expect(run.running).rejects.toThrow(/readPosition\(\) must return/)
+  })
+
+  it('rejects at an entry that cannot be decoded, after those before it', async () => {
+    const wal = await withUndecodable()
+    for (const data of ['good', 'bad', 'good']) await wal.append(data)
+    const view = new ModelView()
+    await expect(view.start(wal.consumer('view')).running).rejects.toMatchObject({ index: 2 })
+    expect(view.indexes).toEqual([1])
+  })
+
+  it.each([
+    { apply: undefined },
+    { readPosition: 1 },
+    { onError: 'skip' },
+    { concurrency: 2 },
+    { retry: { attempts: 3 } },
+  ])('refuses %j', async options => {
+    const run = new ModelView().start((await filled(1)).consumer('view'), options as never)
+    await expect(run.running).rejects.toThrow(/project\(\)/)
+  })
+})
+
+describe('history', () => {
+  it.each([0, 20])('rejects a view whose entries were truncated, with %i new ones', async count => {
+    const { wal, view } = await projected()
+    await wal.truncateAfter(5)
+    await fill(wal, count)
+    const { running } = view.start(wal.consumer('view'))
+    const waited = wal.waitForProcessed('view', 1)
+    expect(await walError(running, 'WAL_TRUNCATED')).toMatchObject({ lost: 'after' })
+    await walError(waited, 'WAL_TRUNCATED')
+    expect(view.indexes).toEqual(range(1, 10))
+  })
+
+  it('rejects when applied entries are truncated while it runs', async () => {
+    const { wal, view } = await projected()
+    const run = view.start(wal.consumer('view'))
+    await run.caughtUp()
+    await Promise.all([walError(run.running, 'WAL_TRUNCATED'), wal.truncateAfter(5)])
+  })
+
+  it('continues when only entries that it could not apply are truncated', async () => {
+    const wal = await withBatches(1, 1)
+    const view = new ModelView()
+    view.fault = entries => (entries.some(({ index, data }) => index === 2 && data === 'e') ? 'refused' : undefined)
+    const run = view.start(wal.consumer('view'))
+    await until(() => view.sizes.length > 3)
+    await wal.truncateAfter(1)
+    await wal.append('good')
+    await run.caughtUp()
+    expect(view.indexes).toEqual([1, 2])
+  })
+
+  it('rejects an empty view if the first entries are gone', async () => {
+    const wal = await filled(5)
+    await wal.truncateBefore(3)
+    const { running } = new ModelView().start(wal.consumer('view'))
+    await Promise.all([running, wal.waitForProcessed('view', 2)].map(each => walError(each, 'WAL_TRUNCATED')))
+  })
+
+  it('rebuilds an emptied view under a checkpoint of another history', async () => {
+    const { wal, view } = await projected()
+    await wal.truncateAfter(5)
+    await fill(wal, 2)
+    view.loseCommits()
+    await view.start(wal.consumer('view')).caughtUp()
+    expect(view.indexes).toEqual(range(1, 7))
+  })
+
+  it('holds filtered entries if it starts in an outage, and releases them afterwards', async () => {
+    const fs = new SimulatedFileSystem()
+    const open = async () => keep(await openLog(fs, { retention: { maxSegments: 2 } }))
+    const view = new ModelView()
+    const first = await open()
+    await first.append('e', { key: 'refund/1' })
+    await view.start(first.consumer('view', { keyPrefix: 'refund/' })).caughtUp()
+    await first.close()
+
+    view.isDown = true
+    const wal = await open()
+    const run = view.start(wal.consumer('view', { keyPrefix: 'refund/' }))
+    for (let n = 0; n < 8; n++) await Promise.all([wal.append('e', { key: 'sale/1' }), wal.rotate()])
+    view.isDown = false
+    await wal.append('e', { key: 'refund/1' })
+    await run.caughtUp()
+    expect(view.indexes).toEqual([1, 10])
+    await until(() => wal.segments().length <= 3)
+  })
+})
+
+describe('the checkpoint', () => {
+  it('resolves no wait before the view has confirmed it', async () => {
+    const { wal, view, pass } = await projected()
+    view.loseCommits()
+    view.isDown = true
+    const { consumer } = view.start(wal.consumer('view'))
+    const waits = [wal.waitForProcessed('view', 10), consumer.waitForProcessed(10), consumer.waitForCaughtUp()]
+    const seen = Promise.all(waits.map(wait => wait.then(() => view.indexes.length)))
+    await pass(1)
+    view.isDown = false
+    await pass(1)
+    expect(await seen).toEqual([10, 10, 10])
+  })
+
+  it.each([true, false])('stays unconfirmed after an abort (before the call: %s), until run()', async isEarly => {
+    const { wal, view, pass } = await projected()
+    const run = view.start(wal.consumer('view'), {
+      readPosition: never,
+      ...(isEarly && { signal: AbortSignal.abort() }),
+    })
+    await run.stop()
+    await Promise.all([walError(run.consumer.waitForProcessed(10, { timeoutMs: 5 }), 'WAL_TIMEOUT'), pass(5)])
+    await runUntil(run.consumer, 10)
+  })
+
+  it.each([
+    ['refuses connections', {}, /stalled.*retrying: .*connection refused/],
+    ['hangs', { readPosition: never }, /stalled.*readPosition\(\) has not returned/],
+  ])('fails health() if the database %s at the start, although no entry waits', async (_, options, reason) => {
+    const { wal, view, pass } = await projected()
+    view.isDown = true
+    view.start(wal.consumer('view', { stallTimeoutMs: 500 }), options)
+    await pass(499)
+    expect(health(wal).ok).toBe(true)
+    await pass(1)
+    expect(health(wal).reasons).toEqual([expect.stringMatching(reason)])
+  })
+
+  it('keeps health() failing from a quiet outage through new entries, until the view answers', async () => {
+    const { wal, view, pass } = await projected()
+    view.start(wal.consumer('view', { stallTimeoutMs: 500 }))
+    await pass(0)
+    view.isDown = true
+    for (const delayMs of [3000, 500]) await pass(delayMs)
+    await wal.append('e')
+    await pass(1)
+    expect(health(wal).ok).toBe(false)
+
+    view.isDown = false
+    for (const delayMs of [1, 1]) await pass(delayMs)
+    expect([health(wal).reasons, view.indexes.length]).toEqual([[], 11])
+  })
+
+  it('keeps health() failing at a bad entry, although the position can be read', async () => {
+    const { wal, view, pass } = await projected()
+    view.fault = failsAt(11)
+    view.start(wal.consumer('view', { stallTimeoutMs: 5000 }))
+    await wal.append('bad')
+    for (let n = 0; n < 3; n++) await pass(3000)
+    expect(health(wal).reasons).toEqual([expect.stringContaining('(entry 11)')])
+  })
+})
+
+describe('stopping', () => {
+  it('resolves without a call if its signal is already aborted', async () => {
+    const view = new ModelView()
+    await view.start((await filled(1)).consumer('view'), { signal: AbortSignal.abort() }).running
+    expect([view.reads, view.sizes]).toEqual([0, []])
+  })
+
+  it.each(['readPosition', 'apply'] as const)('aborts the signal of %s()', async name => {
+    let signal: AbortSignal | undefined
+    function untilAborted(...args: unknown[]) {
+      signal = (args.at(-1) as { signal: AbortSignal }).signal
+      return new Promise((_, reject) => signal!.addEventListener('abort', reject))
+    }
+    const run = new ModelView().start((await filled(1)).consumer('view'), { [name]: untilAborted })
+    await until(() => signal !== undefined)
+    await run.stop()
+    expect([signal!.aborted, run.consumer.checkpointIndex]).toEqual([true, 0])
+  })
+
+  it.each(['drain', 'close', 'log'] as const)('resolves in an outage, and calls nothing later: %s', async how => {
+    const { wal, view, pass } = await projected()
+    view.isDown = true
+    const { consumer, running } = view.start(wal.consumer('view'))
+    await pass(1)
+    await Promise.all([running, how === 'log' ? wal.close() : consumer[how]()])
+    const { reads } = view
+    await pass(10_000)
+    expect(view.reads).toBe(reads)
+  })
+
+  it('refuses a second call for one consumer, and leaves the first alone', async () => {
+    const { wal, view } = await projected()
+    const first = view.start(wal.consumer('view'))
+    await first.caughtUp()
+    const { readPosition, apply } = view
+    await walError(project(wal.consumer('view'), { readPosition, apply }), 'WAL_CONSUMER_ACTIVE')
+    await first.caughtUp()
+  })
+})
