@@ -71,6 +71,11 @@ export class FrameBuilder extends CommitBuilder<PendingFrames> {
   }
 
   protected writeEntry(index: number, payload: Uint8Array, term: number, timestamp: number, flags: number) {
+    if ((flags & FLAG_HAS_KEY) !== 0) {
+      // writeBatch() applies the smaller limit for frames with keys.
+      const columns = { payloads: [payload], terms: [term], timestamps: [timestamp], flags: [flags] }
+      return this.writeBatch({ firstIndex: index, ...columns, transactionId: undefined })
+    }
     const commit = this.#reserve(index, frameEntryBytes(payload, false), false)
     this.#write(commit, { index, term, timestamp, flags, transactionId: undefined }, payload, this.#limits.messageBytes)
     return commit
