@@ -1,0 +1,94 @@
+/* The checksum of a producer's input. It is stored, so any change makes unfinished imports fail with WAL_MISMATCH. */
+import { crc32, crc32OfAll, crc32OfU32 } from '../codec/bytes/crc32.js'
+import type { AllFields } from '../core/entry.js'
+import { MAX_KEY_BYTES } from '../core/keys.js'
+import type { EntryInput, EntryOptions } from '../core/types.js'
+import { types } from '../util/builtins.js'
+
+const NO_METADATA = new Uint8Array(0)
+
+/**
+ * Extends the running checksum by one chunk: the entry count, then each entry's payload and metadata, each preceded by
+ * its length.
+ */
+export function checksumChunk(entries: readonly EntryInput<Uint8Array>[], previous: number): number {
+  let checksum = crc32OfU32(entries.length, previous)
+  for (const entry of entries) {
+    checksum = crc32OfAll(entry.data, crc32OfU32(entry.data.length, checksum))
+    checksum = checksumMetadata(entry, checksum)
+  }
+  return checksum
+}
+
+function checksumMetadata(entry: EntryInput<unknown>, previous: number): number {
+  const keyTextBytes = writeKeyText(entry)
+  if (keyTextBytes !== undefined) return crc32(keyText, 0, keyTextBytes, crc32OfU32(keyTextBytes, previous))
+  const text = serializeMetadata(entry)
+  return crc32(text, 0, text.length, crc32OfU32(text.length, previous))
+}
+
+const BEFORE_KEY = '["'
+const AFTER_KEY = '",null,null,[]]'
+const QUOTE = 0x22
+const BACKSLASH = 0x5c
+const keyText = /* @__PURE__ */ Buffer.alloc(2 * MAX_KEY_BYTES, BEFORE_KEY)
+
+/**
+ * Writes the result of serializeMetadata() to `keyText` and returns its size, if the only metadata is an ASCII key that
+ * needs no escapes. That spares most keyed imports a JSON.stringify() and a buffer for each entry.
+ */
+function writeKeyText({ key, term, timestamp, headers }: EntryInput<unknown>): number | undefined {
+  if (key === undefined || key.length > MAX_KEY_BYTES || (term ?? timestamp ?? headers) !== undefined) return undefined
+  let at = BEFORE_KEY.length
+  for (let i = 0; i < key.length; i++) {
+    const code = key.charCodeAt(i)
+    if (code < 0x20 || code > 0x7e || code === QUOTE || code === BACKSLASH) return undefined
+    keyText[at++] = code
+  }
+  for (let i = 0; i < AFTER_KEY.length; i++) keyText[at++] = AFTER_KEY.charCodeAt(i)
+  return at
+}
+
+type ChecksummedFields = Record<Exclude<keyof EntryOptions, 'deletes'>, unknown>
+
+/**
+ * A new field must change the result only if it is set, so that unfinished imports still resume. `deletes` is left out
+ * for that reason: stored checksums do not cover it. writeKeyText() must decline an entry that has the new field.
+ */
+function serializeMetadata({ key, term, timestamp, headers }: EntryInput<unknown>): Uint8Array {
+  if ((key ?? term ?? timestamp ?? headers) === undefined) return NO_METADATA
+  const sortedHeaders = Object.entries(headers ?? {}).sort(([a], [b]) => (a < b ? -1 : 1))
+  const fields = { key, term, timestamp, headers: sortedHeaders } satisfies AllFields<ChecksummedFields>
+  return Buffer.from(JSON.stringify(Object.values(fields)))
+}
+
+/**
+ * Replaces the payload of `structured()` in the checksum. V8 serializes equal values differently depending on their
+ * representation in memory: once a property has held 2.5, it writes 1 as a double instead of an integer.
+ */
+export function canonicalBytes(root: unknown): Uint8Array {
+  const tokens: (string | number)[] = []
+  const ids = new Map<object, number>()
+  const queue = [root]
+  for (const value of queue) {
+    if (typeof value !== 'object' || value === null) tokens.push(typeof value, Object.is(value, -0) ? '-0' : `${value}`)
+    else if (ids.has(value)) tokens.push(ids.get(value)!)
+    else {
+      ids.set(value, ids.size)
+      const members = listMembers(value)
+      tokens.push(Object.prototype.toString.call(value), members.length)
+      for (const member of members) queue.push(member)
+    }
+  }
+  return Buffer.from(JSON.stringify(tokens))
+}
+
+function listMembers(value: object): unknown[] {
+  if (ArrayBuffer.isView(value))
+    return [Buffer.from(value.buffer, value.byteOffset, value.byteLength).toString('base64')]
+  if (types.isAnyArrayBuffer(value)) return [new Uint8Array(value)]
+  if (types.isMap(value) || types.isSet(value)) return [...value]
+  if (types.isDate(value) || types.isBoxedPrimitive(value)) return [value.valueOf()]
+  if (types.isRegExp(value) || types.isNativeError(value)) return [String(value)]
+  return [Array.isArray(value) && value.length, ...Object.entries(value).flat()]
+}
