@@ -47,6 +47,30 @@ class LineStream extends Transform {
     return value
   }
 
+  /**
+   * The inherited iterator is an async generator, which takes several promises even for a line that is buffered. This
+   * reads such a line directly. The generator still does the waiting, and destroys the stream when the loop ends.
+   */
+  override [Symbol.asyncIterator](): ReturnType<NodeTransform[typeof Symbol.asyncIterator]> {
+    const iterator = super[Symbol.asyncIterator]()
+    const nextOfGenerator = iterator.next.bind(iterator)
+    let calls = 0
+    let settledCalls = 0
+    const onSettled = () => settledCalls++
+    iterator.next = () => {
+      // A generator that has not started would not clean up, and one that is running must not be overtaken.
+      const isSuspended = calls > 0 && settledCalls === calls
+      const value = isSuspended && !this.destroyed ? this.read() : null
+      if (value !== null) return Promise.resolve({ value, done: false })
+
+      calls++
+      const result = nextOfGenerator()
+      result.then(onSettled, onSettled)
+      return result
+    }
+    return iterator
+  }
+
   #emitLines({ lines, error }: Lines, callback: TransformCallback): void {
     for (const { chunk } of lines) this.push(chunk)
     if (error === undefined) callback()
