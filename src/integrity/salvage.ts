@@ -1,8 +1,7 @@
 import { ENDS_BATCH, EntryPositions, type ProducerRecord, type Window } from '../codec/bytes/memory.js'
 import type { Format } from '../codec/record/format.js'
-import type { IndexBounds } from '../core/keys.js'
+import type { CompleteEntry, IndexBounds } from '../core/keys.js'
 import { sizes } from '../core/tuning.js'
-import type { Entry } from '../core/types.js'
 import type { ScannedEntries } from '../segments/reading/entry-scanner.js'
 import { startScanIn } from '../segments/reading/scan.js'
 import type { Walk } from '../segments/reading/window.js'
@@ -113,7 +112,7 @@ function identify(
   window: Window,
   position: number,
   { span, next, lastIndex }: { span: number; next: number; lastIndex: number },
-): Entry<Buffer> | undefined {
+): CompleteEntry<Buffer> | undefined {
   const index = format.claimedIndex(window, position, span, next)
   // Random bytes also yield some index. Limiting the distance keeps false positives unlikely.
   const isNear = index !== undefined && index >= next && index <= lastIndex && index < next + sizes.maxLostEntries

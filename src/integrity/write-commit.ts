@@ -1,7 +1,7 @@
 import { allocateMemory } from '../codec/bytes/memory.js'
 import { FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION, type Format } from '../codec/record/format.js'
 import { attributeFlags, storedAttributes, storedPayload } from '../codec/record/stored-payload.js'
-import type { Entry } from '../core/types.js'
+import type { CompleteEntry } from '../core/keys.js'
 import { writeFully } from '../file-system/transfer.js'
 import type { File } from '../file-system/types.js'
 import { endAfter } from '../segments/model/ends.js'
@@ -16,7 +16,7 @@ export interface CommitLocation {
 
 /** Consecutive entries and their batch boundaries. */
 export interface CommitContent {
-  entries: readonly Entry<Buffer>[]
+  entries: readonly CompleteEntry<Buffer>[]
   endsBatch: (slot: number) => boolean
 }
 

@@ -4,6 +4,7 @@ import { entryChecksum } from '../codec/record/checksum.js'
 import { ATTRIBUTE_FLAGS, type EntryFields, FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION } from '../codec/record/format.js'
 import { unpackAttributes } from '../codec/record/stored-payload.js'
 import { WalError } from '../core/errors.js'
+import type { CompleteEntry } from '../core/keys.js'
 import type { Entry } from '../core/types.js'
 import { isCount } from '../util/shape.js'
 
@@ -223,7 +224,7 @@ export class Frame implements FrameHeader {
   }
 
   /** The entry's data is a view of the message. */
-  entry(index: number): Entry<Buffer> {
+  entry(index: number): CompleteEntry<Buffer> {
     const view = this.#view
     const offset = this.#entryOffset(index)
     const flags = view.getUint32(offset + 4, true)
@@ -238,7 +239,7 @@ export class Frame implements FrameHeader {
     }
     if (inTransaction) entry.transactionId = this.#bytes.toString('hex', offset + ENTRY_BYTES, start)
     if ((flags & ATTRIBUTE_FLAGS) !== 0) unpackAttributes(entry, flags)
-    return entry
+    return entry as CompleteEntry<Buffer>
   }
 
   #entryOffset(index: number): number {

@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { ENTRY_HEADER_BYTES, tryVisitKeys } from '../../src/codec/binary/entry.js'
+import { ENTRY_HEADER_BYTES, visitKeys as visitStoredKeys } from '../../src/codec/binary/entry.js'
 import { allocateMemory, EntryPositions } from '../../src/codec/bytes/memory.js'
 import { FLAG_HAS_FIRST_VERSION, FLAG_HAS_KEY } from '../../src/codec/record/format.js'
 import { splitPayload, storedPayload } from '../../src/codec/record/stored-payload.js'
@@ -13,10 +13,14 @@ function visitKeys(stored: Buffer, flags: number) {
   const found = new EntryPositions()
   found.push(0)
   const visited: object[] = []
-  const isVisited = tryVisitKeys(window, found, 1, (bytes, at, _index, version) =>
-    visited.push({ key: bytes.subarray(at + 1, at + 1 + bytes[at]!).toString('hex'), version }),
-  )
-  return isVisited ? visited : undefined
+  const onKey = (bytes: Buffer, at: number, _index: number, version: number) =>
+    visited.push({ key: bytes.subarray(at + 1, at + 1 + bytes[at]!).toString('hex'), version })
+  try {
+    visitStoredKeys(window, found, 1, { onKey, onEntry: () => undefined })
+  } catch (error) {
+    expect(error).toMatchObject({ code: 'WAL_CORRUPT' })
+  }
+  return visited.length > 0 ? visited : undefined
 }
 
 const payload = (firstVersion?: number) => storedPayload(Buffer.from('{}'), { key: 'key', version: 1, firstVersion })

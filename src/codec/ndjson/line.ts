@@ -1,3 +1,4 @@
+import type { CompleteEntry } from '../../core/keys.js'
 import type { Entry } from '../../core/types.js'
 import type { Window } from '../bytes/memory.js'
 import { ATTRIBUTE_FLAGS, type EntryFields } from '../record/format.js'
@@ -57,9 +58,11 @@ export function linePayload({ bytes }: Window, line: Line): Buffer | undefined {
 }
 
 /** Returns undefined if the attributes are malformed. */
-export function entryFrom({ fields, checksum }: Line, payload: Buffer): Entry<Buffer> | undefined {
+export function entryFrom({ fields, checksum }: Line, payload: Buffer): CompleteEntry<Buffer> | undefined {
   const { index, term, timestamp, transactionId, flags } = fields
   const entry: Entry<Buffer> = { index, term, timestamp, data: payload, checksum }
   if (transactionId !== undefined) entry.transactionId = transactionId
-  return (flags & ATTRIBUTE_FLAGS) === 0 || tryUnpackAttributes(entry, flags) ? entry : undefined
+  return (flags & ATTRIBUTE_FLAGS) === 0 || tryUnpackAttributes(entry, flags)
+    ? (entry as CompleteEntry<Buffer>)
+    : undefined
 }

@@ -1,5 +1,6 @@
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { Window } from '../../../src/codec/bytes/memory.js'
+import type { CompleteEntry } from '../../../src/core/keys.js'
 import type { Entry, EntryMetadata } from '../../../src/core/types.js'
 import { EntryCache } from '../../../src/file-log/reading/entry-cache.js'
 import { OffsetTables } from '../../../src/file-log/reading/offset-tables.js'
@@ -22,7 +23,7 @@ describe('EntryCache', () => {
   const stored = (index: number) => new Uint8Array(130 + (index % 100)).fill(index % 251)
   const format = {
     readEntry: ({ bytes }: Window, position: number, index: number) =>
-      ({ data: new Uint8Array(bytes.subarray(position, position + stored(index).length)) }) as Entry<Buffer>,
+      ({ data: new Uint8Array(bytes.subarray(position, position + stored(index).length)) }) as CompleteEntry<Buffer>,
   }
   const cachedOf = (cache: EntryCache, indexes: number[]) => indexes.filter(index => cache.find(index) !== undefined)
 

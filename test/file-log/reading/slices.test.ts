@@ -17,8 +17,8 @@ const ENTRY_BYTES = 1024
 /** A format that counts the entries it creates. */
 function countingFormat(): { format: Format; created: () => number } {
   let created = 0
-  const format: Pick<Format, 'materialize'> = {
-    materialize(_window, _found, { from, to, firstIndex }) {
+  const format: Pick<Format, 'materializeForReaders'> = {
+    materializeForReaders(_window, _found, { from, to, firstIndex }) {
       created += to - from
       return Array.from({ length: to - from }, (_, i) => ({
         index: firstIndex + i,

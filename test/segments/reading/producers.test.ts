@@ -42,3 +42,16 @@ it('ProducerReader.inherit() does not take an entry from a newer version for a l
 
   await expect(reader.inherit(store.segments, 3)).rejects.toMatchObject({ code: 'WAL_UNSUPPORTED_VERSION' })
 })
+
+it('does not answer for a lower index from a replay that skipped states and was interrupted', async () => {
+  const { store, reader } = await setUp()
+  const segment = store.active
+  const read = (scanner: EntryScanner) => void scanner.readMore(segment)
+  const readAndFail = (scanner: EntryScanner) => {
+    read(scanner)
+    throw new Error('interrupted')
+  }
+
+  expect(() => reader.readSync(segment, 3, readAndFail)).toThrow('interrupted')
+  expect(reader.readSync(segment, 2, read).get('source')?.sequence).toBe(2n)
+})
