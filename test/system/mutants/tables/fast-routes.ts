@@ -1,0 +1,88 @@
+import type { Mutant } from '../mutant.js'
+
+export const FAST_ROUTES: readonly Mutant[] = [
+  {
+    name: 'a single entry ignores expectedLastIndex in acceptEncoded()',
+    file: 'src/log/writing/log-writer.ts',
+    from: 'entries.length === 1 && !needsBatch(options)',
+    to: 'entries.length === 1',
+    suites: ['test/system/fast-routes/writing.test.ts'],
+  },
+  {
+    name: 'a single entry does not record its key and producer',
+    file: 'src/log/writing/commit-builder.ts',
+    from: 'attributeFlags(attributes))\n    if (assignment !== undefined) this.assigned?.(commit, assignment)',
+    to: 'attributeFlags(attributes))',
+    suites: ['test/system/fast-routes/writing.test.ts'],
+  },
+  {
+    name: 'a key that is not ASCII is stored as Latin-1',
+    file: 'src/codec/record/stored-payload.ts',
+    from: 'code > 0x7f',
+    to: 'code > 0xff',
+    suites: ['test/system/fast-routes/writing.test.ts'],
+  },
+  {
+    name: 'a single keyed entry joins a large frame',
+    file: 'src/jetstream/frame-builder.ts',
+    from: 'if ((flags & FLAG_HAS_KEY) !== 0) {',
+    to: 'if (flags < 0) {',
+    suites: ['test/system/fast-routes/writing.test.ts'],
+  },
+  {
+    name: 'the checksum of an input does not escape a key',
+    file: 'src/streams/input-checksum.ts',
+    from: ' || code === BACKSLASH',
+    to: '',
+    suites: ['test/system/fast-routes/writing.test.ts'],
+  },
+  {
+    name: 'the size check for onInvalid leaves too little room for attributes',
+    file: 'src/streams/unstorable.ts',
+    from: 'MAX_ATTRIBUTE_BYTES = 1024',
+    to: 'MAX_ATTRIBUTE_BYTES = 512',
+    suites: ['test/system/fast-routes/writing.test.ts'],
+  },
+  {
+    name: 'a copy is read without producer states',
+    file: 'src/file-log/reading/file-cursor.ts',
+    from: 'if (withProducers) return slices.complete(block, range)',
+    to: 'void withProducers',
+    suites: ['test/system/fast-routes/reading.test.ts'],
+  },
+  {
+    name: 'the key table misses decoded entries',
+    file: 'src/codec/binary/entry.ts',
+    from: 'onEntry(decoded[next++]!)',
+    to: 'void [onEntry, next++]',
+    suites: ['test/system/fast-routes/reading.test.ts'],
+  },
+  {
+    name: 'a producer state is superseded by one beyond the requested index',
+    file: 'src/codec/binary/entry.ts',
+    from: 'if (firstIndex + i <= upTo) newerAt = at',
+    to: 'if (upTo >= 0) newerAt = at',
+    suites: ['test/system/fast-routes/reading.test.ts'],
+  },
+  {
+    name: 'a replay that skipped states stays usable for a lower index',
+    file: 'src/segments/reading/producers.ts',
+    from: '} finally {\n    applyUpTo(replay, lastIndex)',
+    to: '} finally {\n    void lastIndex',
+    suites: ['test/segments/reading/producers.test.ts'],
+  },
+  {
+    name: 'a buffered line overtakes a waiting next()',
+    file: 'src/streams/lines.ts',
+    from: 'calls > 0 && settledCalls === calls',
+    to: 'calls > 0 && settledCalls > 0',
+    suites: ['test/streams/lines.test.ts'],
+  },
+  {
+    name: 'the first line bypasses the generator',
+    file: 'src/streams/lines.ts',
+    from: 'calls > 0 && settledCalls',
+    to: 'settledCalls',
+    suites: ['test/streams/lines.test.ts'],
+  },
+]
