@@ -1,5 +1,5 @@
 import type { CursorOptions, LogCursor, LogReader } from '../core/backend.js'
-import { WalError } from '../core/errors.js'
+import type { WalError } from '../core/errors.js'
 import type { History } from '../core/history.js'
 import type { Chunk } from '../core/types.js'
 
@@ -22,7 +22,7 @@ export function cursorSource<T>(log: LogReader<T>, cursor: CursorSource<T>['curs
 /** Opens a cursor at once, unless the log must catch up to tell whether it has the position. */
 export function openCursor<T>(log: LogReader<T>, history: History, options: SourceOptions<T>): LogCursor<T> {
   const { position, live, to } = options
-  const open = () => log.cursor(resolvePosition(log, history, options))
+  const open = () => log.cursor(resolvePosition(history, options))
   if (position === undefined || !history.isUnseen(position)) return open()
 
   const endsAtClose = live && to === undefined && log.status === 'open'
@@ -38,14 +38,10 @@ export function openCursor<T>(log: LogReader<T>, history: History, options: Sour
 }
 
 /** Turns a position into an index. The cursor must open in the same tick, so that it notices any later truncation. */
-export function resolvePosition<T>(log: LogReader<T>, history: History, options: SourceOptions<T>): CursorOptions<T> {
+export function resolvePosition<T>(history: History, options: SourceOptions<T>): CursorOptions<T> {
   const { position } = options
   if (position === undefined) return options
-
-  const { index } = history.parse(position)
-  if (history.isValidPosition(position)) return { ...options, from: index + 1, isResuming: true }
-  const message = `Position ${position} is not in the history of ${log.name}. The cause may be truncateAfter(), loss of unsynced entries, a restore, or a position from another log. If this is the right log, rebuild what was derived from it.`
-  throw new WalError('WAL_TRUNCATED', message, { lost: 'after', index })
+  return { ...options, from: history.resolve(position).index + 1, isResuming: true }
 }
 
 interface DeferredConfig<T, R> {
