@@ -26,13 +26,15 @@ export function openCursor<T>(log: LogReader<T>, history: History, options: Sour
   if (position === undefined || !history.isUnseen(position)) return open()
 
   const endsAtClose = live && to === undefined && log.status === 'open'
+  const closed = new AbortController()
   const cursor: LogCursor<T> = new DeferredCursor({
     expectedStart: history.parse(position).index + 1,
-    ready: history.catchUpTo(position).catch((error: WalError) => {
+    ready: history.catchUpTo(position, closed.signal).catch((error: WalError) => {
       if (endsAtClose && error.code === 'WAL_CLOSED') cursor.close()
       else throw error
     }),
     open,
+    onClose: () => closed.abort(),
   })
   return cursor
 }
@@ -51,6 +53,8 @@ interface DeferredConfig<T, R> {
   open(result: R): LogCursor<T>
   /** The first read also waits for this. */
   beforeFirstRead?: () => Promise<unknown>
+  /** Stops the work behind `ready`. */
+  onClose?: () => void
 }
 
 /** A cursor that opens once `ready` has resolved. Its first read reports a failure to open. */
@@ -86,6 +90,7 @@ export class DeferredCursor<T, R> implements LogCursor<T> {
     this.#closed ??= { reason }
     this.#cursor?.close(reason)
     this.#wake?.()
+    this.#config.onClose?.()
   }
 
   /** Resolves with an empty chunk, so that the reader sees the real `nextIndex` before its first read. */

@@ -1,5 +1,6 @@
 import { firstValueFrom, retry, skipWhile } from 'rxjs'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import type { Follower } from '../../src/core/backend.js'
 import { WalError } from '../../src/core/errors.js'
 import { internalsOf } from '../../src/core/internals.js'
 import { followWal, openWal, text } from '../../src/index.js'
@@ -26,7 +27,7 @@ describe('a position on a follower', () => {
     const follower = await follow(wal.directory, fs)
     await wal.truncateAfter(1)
     await wal.appendBatch(['new 2', '3'], KEYED)
-    const catchUp = vi.spyOn(internalsOf(follower)!.log.follower!, 'catchUp')
+    const catchUp = vi.spyOn(internalsOf(follower)!.log.follower as Required<Follower>, 'catchUp')
     return { wal, follower, catchUp, position: await wal.entryId(2) }
   }
 
@@ -54,6 +55,18 @@ describe('a position on a follower', () => {
     expect(tail.nextIndex).toBe(3)
     await Promise.all([walError(finite.next(), 'WAL_CLOSED'), follower.close()])
     expect(await tail.toArray()).toEqual([])
+  })
+
+  it.each(['tail', 'event stream'])('stops polling the writer once its %s is aborted', async reader => {
+    const { follower, catchUp, position } = await lagging()
+    const stop = new AbortController()
+    const options = { from: { position }, signal: stop.signal }
+    const reading = reader === 'tail' ? follower.tail(options) : follower.readable({ ...options, as: 'sse' })
+    const aborted = expect(reading.toArray()).rejects.toMatchObject({ name: 'AbortError' })
+    await until(() => catchUp.mock.calls.length > 0)
+    stop.abort()
+    await aborted
+    await expect(catchUp.mock.results[0]!.value).rejects.toMatchObject({ name: 'AbortError' })
   })
 })
 
