@@ -1,4 +1,5 @@
 import { builtin } from '../util/builtins.js'
+import type { HoldKind } from './backend.js'
 
 /** The consumer name of a shipper's checkpoint. The end of the location is for people, and the hash makes it unique. */
 export function shipperName(archive: string): string {
@@ -10,4 +11,9 @@ export function shipperName(archive: string): string {
 /** Such a checkpoint always holds retention. Copies of the log omit it, because no shipper would advance it there. */
 export function isShipperName(name: string): boolean {
   return name.startsWith('walrus.shipper.')
+}
+
+/** The kind of hold that the checkpoint with this name has. */
+export function checkpointKind(name: string): HoldKind {
+  return isShipperName(name) ? 'stopped-shipper' : 'consumer'
 }

@@ -3,6 +3,7 @@ import { isRemoteStore } from '../../core/backend.js'
 import { WalError } from '../../core/errors.js'
 import type { History } from '../../core/history.js'
 import { divergedError, divergenceAt, firstUnprocessed, hasPosition, lossAt, positionAt } from '../../core/position.js'
+import { checkpointKind } from '../../core/shipper-name.js'
 import type { ConsumerInfo, From, Logger, WalConsumer } from '../../core/types.js'
 import { toEpochMs } from '../../core/validate.js'
 import { abortable, onAbort } from '../../util/abort.js'
@@ -179,6 +180,7 @@ export class ConsumerState<T> {
   hold(): void {
     this.#releaseHold ??= this.log.holdRetention?.({
       name: this.name,
+      kind: checkpointKind(this.name),
       heldFrom: () => this.heldFrom(),
       flush: () => (this.isOpen ? this.checkpoint.flush() : undefined),
     })

@@ -63,7 +63,7 @@ export const LOG: readonly Mutant[] = [
   {
     name: 'the holdForConsumers list is ignored',
     file: 'src/file-log/retention-holds.ts',
-    from: '(hold.always || holdsFor(this.#options, hold.name))',
+    from: 'holdsFor(this.#options, hold)',
     to: 'true',
     suites: [
       'test/file-log/retention.test.ts',
