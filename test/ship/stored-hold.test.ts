@@ -56,6 +56,48 @@ it('keeps only the unshipped entries after a restart, until the next shipper has
   expect(readGauges(wal).filter(({ labels }) => labels?.consumer)).toEqual([])
 })
 
+it('lets retention run in jobs that end within the grace period', async () => {
+  const fixture = new ArchiveFixture()
+  for (let job = 1; job <= 3; job++) {
+    const wal = await fixture.open({ directory: '/jobs', retention })
+    const shipper = await fixture.ship(wal)
+    await addSegments(wal, 1)
+    expect(wal.firstIndex).toBe(job)
+    await shipper.close()
+    await wal.close()
+  }
+})
+
+it('observes the grace period for entries that are archived but not in the checkpoint', async () => {
+  const { fixture, wal: first, shipper } = await shippedLog()
+  await addSegments(first, 2)
+  await shipper.close()
+  // As a crash leaves it within the grace period of entry 2.
+  const checkpoint = first.consumer(name)
+  checkpoint.seek(2)
+  await checkpoint.checkpoint()
+
+  const wal = await reopen(fixture, first)
+  await fixture.ship(wal)
+  await addSegments(wal, 1)
+  expect(wal.firstIndex).toBe(2)
+  fixture.clock.advance(5000)
+  await addSegments(wal, 1)
+  expect(wal.firstIndex).toBe(3)
+})
+
+it('keeps entries that are in the checkpoint but no longer in the archive', async () => {
+  const { fixture, wal: first, shipper } = await shippedLog()
+  await addSegments(first, 2)
+  await shipper.close()
+  await first.close()
+
+  const wal = await fixture.open({ directory: first.directory, retention: { maxSegments: 3 } })
+  await fixture.ship(wal, {}, new MemoryStore())
+  await addSegments(wal, 1)
+  expect(wal.firstIndex).toBe(1)
+})
+
 it('advances after the grace period without causing an upload', async () => {
   const { fixture, wal, shipper, store } = await shippedLog()
   await fill(wal, 3)
