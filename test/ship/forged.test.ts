@@ -59,6 +59,28 @@ describe('an edited archive', () => {
     await expect(fixture.restore()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
   })
 
+  it('does not copy unknown fields from point to point', async () => {
+    const { bytes, metadata } = await editableArchive()
+    const point = metadata.points.at(-1)!
+    const points = [1, 2, 3].map(step => ({ ...point, sequence: point.sequence + step }))
+    const header = { ...decodeHeader(bytes), last: point.sequence + 3 }
+    const codec = new ObjectCodec({})
+    const forged = { extents: [], points: points.map(each => ({ ...each, unknown: 1 })) }
+    const object = await codec.encode(header, forged, Buffer.alloc(0))
+
+    expect((await codec.decodeMetadata(object, decodeHeader(object))).points).toEqual(points)
+  })
+
+  it.each([
+    ['repeats the one before it', {}],
+    ['has an invalid field', { encoding: 7 as never }],
+  ])('is corrupt if a later point %s', async (_, change) => {
+    const { store, edit } = await editableArchive()
+    await edit(({ points }) => points.push({ ...points.at(-1)!, ...change }))
+    const message = expect.stringContaining('invalid metadata')
+    expect((await verifyArchive(store)).findings).toMatchObject([{ kind: 'corrupt', message }])
+  })
+
   it.each([Number.NaN, -1, 0.5, 1 << 30])('is corrupt if a header gives %d as the size of its metadata', async size => {
     const { store, name, bytes } = await editableArchive()
     bytes.writeDoubleLE(size, 200)
