@@ -5,11 +5,12 @@ import type { SegmentFile } from '../segments/model/segment.js'
 import { openSegment } from '../segments/reading/open-segment.js'
 import { type ScanReport, scanSegment } from '../segments/reading/scan.js'
 import { runWalk } from '../segments/reading/window.js'
+import { escapeControls, escapeJson } from '../util/printable.js'
 import { withClosing } from '../util/promises.js'
 import { wholeNumber } from './parse.js'
 import { note, print } from './print.js'
 import { type Context, UsageError } from './run.js'
-import { escapeControls, escapeJson, timeText } from './text.js'
+import { timeText } from './text.js'
 
 interface DumpOptions {
   limit?: string

@@ -1,9 +1,10 @@
 import { inspectWal, type WalInspection } from '../admin/inspect.js'
+import { escapeControls } from '../util/printable.js'
 import { colors } from './colors.js'
 import { consumersText, consumerViews } from './consumers.js'
 import { print, printJson, tableText } from './print.js'
 import type { Context } from './run.js'
-import { bytesText, countText, escapeControls, plural, timeText } from './text.js'
+import { bytesText, countText, plural, timeText } from './text.js'
 
 const MAX_SEGMENT_ROWS = 20
 

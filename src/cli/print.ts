@@ -1,7 +1,7 @@
 import { once } from 'node:events'
 import { maximum } from '../util/arrays.js'
+import { escapeControls, escapeJson } from '../util/printable.js'
 import type { Context } from './run.js'
-import { escapeControls, escapeJson } from './text.js'
 
 /** Writes to standard output with backpressure. */
 export async function print(text: string | Uint8Array, { signal }: Pick<Context, 'signal'>): Promise<void> {

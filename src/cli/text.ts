@@ -1,22 +1,6 @@
+import { escapeControls } from '../util/printable.js'
+
 const UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB']
-
-const CONTROLS = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu
-const ESCAPES: Readonly<Record<string, string>> = { '\n': '\\n', '\r': '\\r', '\t': '\\t' }
-
-/** Escapes characters that could move the cursor, send terminal commands or reorder text. */
-export function escapeControls(text: string): string {
-  return text.replace(CONTROLS, character => ESCAPES[character] ?? unicodeEscape(character))
-}
-
-/** Escapes the same characters in JSON text, without changing its value. JSON.stringify() leaves most of them as they are. */
-export function escapeJson(text: string): string {
-  // These can only be whitespace between tokens.
-  return text.replace(CONTROLS, character => ('\n\t'.includes(character) ? character : unicodeEscape(character)))
-}
-
-function unicodeEscape(character: string): string {
-  return `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`
-}
 
 export function linesText(lines: readonly string[]): string {
   return lines.map(line => `${escapeControls(line)}\n`).join('')
