@@ -54,7 +54,10 @@ export interface ControlRecord {
     /** Milliseconds since the Unix epoch, but always above that of the previous writer. */
     readonly claimedAt: number
   }
-  /** No earlier entry has a key or a producer. Absent until one has, so that other logs are never scanned. */
+  /**
+   * The key index needs no earlier entry: none has a key, and the edits cover their producers. Absent until an entry has
+   * a key or a producer, so that other logs are never scanned.
+   */
   readonly indexedFrom?: number | undefined
   /** The next record does not repeat it, but links to it. */
   readonly edit?: ProducerEdit | undefined
@@ -239,8 +242,9 @@ export function recordBytes(record: ControlRecord): number {
 
 /**
  * Builds the record that follows `state`. A truncation or an edit passes `takeSnapshot`, which returns all producers
- * after the change. The record includes them if the truncation would purge what the last snapshot lacks, or if
- * superseded records should be purged. Both are rare enough to keep the average size of a record constant.
+ * after the change. The record includes them if the truncation would purge what the last snapshot lacks, if
+ * superseded records should be purged, or if `indexedFrom` advances. All are rare enough to keep the average size of a
+ * record constant.
  */
 export function nextRecord(
   { control, end, lastSeq, lastEdit, torn }: StoredState,
@@ -265,7 +269,8 @@ export function nextRecord(
   const { snapshot } = record
   const compacts = record.laterBytes > Math.max(COMPACTION_BYTES, snapshot.bytes)
   const purgesProducers = record.firstSeq > snapshot.seq || record.firstIndex > snapshot.nextIndex
-  if (takeSnapshot === undefined || !(compacts || purgesProducers)) return record
+  const skipsEntries = (record.indexedFrom ?? 0) > (control.indexedFrom ?? Infinity)
+  if (takeSnapshot === undefined || !(compacts || purgesProducers || skipsEntries)) return record
   const edit = record.indexedFrom === undefined ? undefined : takeSnapshot()
   const bytes = JSON.stringify(edit ?? '').length
   const compaction = compacts && { compactSeq: seq, laterBytes: 0 }

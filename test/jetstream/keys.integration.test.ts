@@ -1,6 +1,9 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
-import { expect, it } from 'vitest'
+import { describe, expect, it } from 'vitest'
+import type { LogBackend } from '../../src/core/backend.js'
+import type { Wal } from '../../src/core/types.js'
+import { internalsOf } from '../../src/core/internals.js'
 import { walError } from '../helpers/waiting.js'
 import { collectData, range } from '../system/contract/fixture.js'
 import { intercept } from './connections.js'
@@ -55,6 +58,85 @@ it('producer sequences survive retention and a takeover', async () => {
   await wal.append('x'.repeat(2000))
   await eventually(() => wal.firstIndex === 2)
   await walError((await openWriter(nats.nc, name)).append('a', { producer: { id: 'p', sequence: 7 } }), 'WAL_DUPLICATE')
+})
+
+describe('a log with producers', () => {
+  const BATCH_BYTES = 100_000
+
+  /** Appends the sequences of producer 'p' from `first` to `last`, one commit for each. */
+  async function produce(wal: Wal<string>, first: number, last: number) {
+    for (const sequence of range(first, last))
+      await wal.append('x'.repeat(BATCH_BYTES), { producer: { id: 'p', sequence } })
+    await (internalsOf(wal)!.log as LogBackend<string>).settled()
+  }
+
+  async function takeOver(name: string) {
+    const connection = await nats.server.connect()
+    return { wal: await openWriter(connection, name), bytes: connection.stats().inBytes }
+  }
+
+  it('is not downloaded for a takeover, however long it is', async () => {
+    const name = uniqueName()
+    const first = await openWriter(nats.nc, name)
+    const follower = await openFollower(nats.nc, name)
+    for (const id of ['early', 'deleted']) await first.append('', { producer: { id, sequence: 7 } })
+    await follower.waitForCommit(2)
+    expect(await follower.lastSequence('deleted')).toBe(7n)
+    await first.deleteProducer('deleted')
+    await produce(first, 1, 100)
+
+    const afterCrash = await takeOver(name)
+    expect(afterCrash.bytes).toBeLessThan(10 * BATCH_BYTES)
+    await produce(afterCrash.wal, 101, 104)
+    await afterCrash.wal.close()
+    const afterClose = await takeOver(name)
+    expect(afterClose.bytes).toBeLessThan(3 * BATCH_BYTES)
+
+    await follower.waitForCommit(106)
+    for (const log of [afterClose.wal, follower, await openFollower(nats.nc, name)]) {
+      const sequences = await Promise.all(['early', 'deleted', 'p'].map(id => log.lastSequence(id)))
+      expect(sequences).toEqual([7n, undefined, 104n])
+    }
+  })
+
+  it('is downloaded from its first key, until that is truncated', async () => {
+    const name = uniqueName()
+    const first = await openWriter(nats.nc, name)
+    await produce(first, 1, 60)
+    const keyedIndex = await first.append('', { key: 'k' })
+    await produce(first, 61, 80)
+
+    const second = await takeOver(name)
+    expect(await second.wal.version('k')).toBe(1)
+    expect(second.bytes).toBeLessThan(50 * BATCH_BYTES)
+    await second.wal.truncateBefore(keyedIndex + 1)
+    await produce(second.wal, 81, 81)
+
+    const third = await takeOver(name)
+    expect([await third.wal.version('k'), await third.wal.lastSequence('p')]).toEqual([0, 81n])
+    expect(third.bytes).toBeLessThan(10 * BATCH_BYTES)
+  })
+
+  it('keeps a key that is appended while the producers are stored', async () => {
+    const name = uniqueName()
+    const wal = await openWriter(nats.nc, name)
+    await wal.append('x'.repeat(6 * BATCH_BYTES), { producer: { id: 'p', sequence: 1 } })
+    await wal.append('', { key: 'k' })
+    await wal.close()
+    expect(await (await takeOver(name)).wal.version('k')).toBe(1)
+  })
+
+  it('keeps its producers when the entries around their snapshots are truncated', async () => {
+    const name = uniqueName()
+    let wal = await openWriter(nats.nc, name)
+    await wal.append('', { producer: { id: 'early', sequence: 7 } })
+    await produce(wal, 1, 14)
+    for (const firstIndex of [3, 9, 15, 16]) {
+      await wal.truncateBefore(firstIndex)
+      wal = (await takeOver(name)).wal
+      expect([await wal.lastSequence('early'), await wal.lastSequence('p')]).toEqual([7n, 14n])
+    }
+  })
 })
 
 it('rejects keyed operations instead of guessing if a message is lost', async () => {
