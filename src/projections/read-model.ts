@@ -2,6 +2,7 @@ import type { ReadableLog } from '../core/backend.js'
 import { reasonOf, WalError } from '../core/errors.js'
 import { internalsOf, type WalInternals } from '../core/internals.js'
 import { scopeRule } from '../core/keys.js'
+import { OnDeleteRule } from '../core/on-delete.js'
 import { isLostBefore, originIndex, parsePosition } from '../core/position.js'
 import type { Entry, ReadableWal, WalReader } from '../core/types.js'
 import { checkOptions, objectWith, oneOf, rules, show, wrongType } from '../core/validate.js'
@@ -40,9 +41,15 @@ export interface ReadModelOptions<T> {
   }
   /**
    * Updates the database for one entry. Must be synchronous. It runs in a transaction, and runs again if that is rolled
-   * back, so it should change nothing else. It also receives deletions, which have a `firstVersion`.
+   * back, so it should change nothing else. Without `onDelete`, it also receives the entries of `deleteKey()`.
    */
   apply: (entry: Entry<T>) => void
+  /**
+   * Deletes the rows of a key, under the same rules as `apply`. It runs before `apply` for every entry with a
+   * `firstVersion`, so also when a deleted key is used again. It turns on SQLite's `secure_delete` for the connection.
+   * Without it, the first deletion logs a warning.
+   */
+  onDelete?: ((key: string) => void) | undefined
   /** Applies only the entries whose key starts with this text. A database keeps the prefix that it was built with. */
   keyPrefix?: string
   /**
@@ -63,12 +70,20 @@ export interface ReadModel {
    * Applies the entries that the database lacks, each exactly once, and atomic batches as a whole. When it resolves, the
    * database includes every entry that was acknowledged before the call. On JetStream, only the writer can catch up.
    *
-   * It can be called again after it rejects. If `apply` throws, the error has the entry's `index` and `key`, and the
+   * It can be called again after it rejects. If `apply` or `onDelete` throws, the error has the entry's `index` and `key`, and the
    * original as its `cause`. The errors of SQLite and `replay()` pass through. It rejects with `WAL_TRUNCATED` if the
    * database includes entries that are not in the log (`lost: 'after'`), or needs entries that the log no longer has
    * (`lost: 'before'`), and with `WAL_MISMATCH` if the database has another `keyPrefix`.
    */
   catchUp(): Promise<void>
+  /**
+   * Catches up, and empties SQLite's own write-ahead log, which has copies of the rows that `onDelete` has deleted. Call
+   * it on the same schedule as the log's `compact()`.
+   *
+   * It blocks for up to the busy timeout while another connection has a transaction or a query open, and then rejects
+   * with `WAL_TIMEOUT`. It also rejects as `catchUp()` does.
+   */
+  compact(): Promise<void>
 }
 
 /**
@@ -89,6 +104,7 @@ export function readModel<T>(wal: ReadableWal<T>, options: ReadModelOptions<T>):
     database: { ...objectWith('exec', 'prepare'), required: true },
     apply: { ...rules.function, required: true },
     keyPrefix: scopeRule,
+    onDelete: rules.function,
     from: oneOf('start'),
     skipGaps: rules.boolean,
   })
@@ -105,7 +121,17 @@ export function readModel<T>(wal: ReadableWal<T>, options: ReadModelOptions<T>):
     running = next.catch(() => undefined)
     return next
   }
-  return { catchUp }
+  const { database } = options
+  return { catchUp, compact: () => catchUp().then(() => emptySqliteLog(database)) }
+}
+
+/** Does nothing unless the journal mode is WAL. */
+function emptySqliteLog(database: ReadModelOptions<unknown>['database']): void {
+  const { busy } = database.prepare('PRAGMA wal_checkpoint(TRUNCATE)').get() as { busy: number | bigint }
+  if (!busy) return
+  const message =
+    "compact() cannot empty SQLite's write-ahead log, because another connection has a query or a transaction open. Deleted rows may still be on disk. Call it again once that has ended."
+  throw new WalError('WAL_TIMEOUT', message)
 }
 
 /**
@@ -117,26 +143,33 @@ class SqliteModel<T> {
   readonly #history: WalInternals['history']
   readonly #barrier: { catchUp(): Promise<unknown> }
   readonly #options: ReadModelOptions<T>
+  readonly #onDeleteRule: OnDeleteRule<T>
   readonly #select: { get(): unknown }
   readonly #replace: { run(...values: string[]): unknown }
 
-  constructor({ log, history }: WalInternals, barrier: { catchUp(): Promise<unknown> }, options: ReadModelOptions<T>) {
-    this.#log = log as ReadableLog<T>
-    this.#history = history
+  constructor(internals: WalInternals, barrier: { catchUp(): Promise<unknown> }, options: ReadModelOptions<T>) {
+    this.#log = internals.log as ReadableLog<T>
+    this.#history = internals.history
     this.#barrier = barrier
     this.#options = options
+    const problem =
+      'A read model may keep the rows of a deleted key. Pass onDelete(key) to readModel(), and delete them there'
+    this.#onDeleteRule = new OnDeleteRule<T>(internals, options, problem)
 
     const { database } = options
     const columns = 'id INTEGER PRIMARY KEY, position TEXT NOT NULL, prefix TEXT NOT NULL'
     fromDriver(database.exec(`CREATE TABLE IF NOT EXISTS walrus_position (${columns})`))
+    // Otherwise SQLite only marks the space of a deleted row as free.
+    if (options.onDelete !== undefined) database.exec('PRAGMA secure_delete = ON')
     this.#select = fromDriver(database.prepare('SELECT position, prefix FROM walrus_position'))
     this.#replace = database.prepare('REPLACE INTO walrus_position VALUES (1, ?, ?)')
   }
 
   async catchUp(): Promise<void> {
-    // It is not even called, because whatever follows its first await would write after the rollback.
-    if (types.isAsyncFunction(this.#options.apply))
-      throw wrongType('apply() must be synchronous, but is an async function. Nothing was applied')
+    // They are not even called, because whatever follows the first await would write after the rollback.
+    for (const name of ['apply', 'onDelete'] as const)
+      if (types.isAsyncFunction(this.#options[name]))
+        throw wrongType(`${name}() must be synchronous, but is an async function. Nothing was applied`)
 
     const log = this.#log
     let goal = Infinity
@@ -219,7 +252,7 @@ class SqliteModel<T> {
     try {
       let position: string | undefined
       if (this.#storedPosition() === expected) {
-        position = this.#history.positionAt(applyBatches(this.#options, backlog))
+        position = this.#history.positionAt(applyBatches(backlog, entry => this.#apply(entry)))
         fromDriver(this.#replace.run(position, keyPrefix))
       }
       database.exec('COMMIT')
@@ -232,6 +265,13 @@ class SqliteModel<T> {
       }
       throw error
     }
+  }
+
+  #apply(entry: Entry<T>): void {
+    const { database, apply, onDelete } = this.#options
+    if (this.#onDeleteRule.callsOnDelete(entry))
+      callInTransaction(database, 'onDelete', entry, ({ key }) => onDelete!(key!))
+    if (this.#onDeleteRule.callsHandler(entry)) callInTransaction(database, 'apply', entry, apply)
   }
 
   #storedPosition(): string | undefined {
@@ -247,13 +287,12 @@ class SqliteModel<T> {
 }
 
 /** Applies the first batches of the backlog, and removes them from it. Returns the index at which the last one ends. */
-function applyBatches<T>(options: ReadModelOptions<T>, { entries, batchEnds }: Backlog<T>): number {
+function applyBatches<T>({ entries, batchEnds }: Backlog<T>, apply: (entry: Entry<T>) => void): number {
   const deadline = systemClock.monotonic() + TRANSACTION_MS
   let entryCount = 0
   let batchCount = 0
   for (const batchEnd of batchEnds) {
-    while (entryCount < entries.length && entries[entryCount]!.index <= batchEnd)
-      applyEntry(options, entries[entryCount++]!)
+    while (entryCount < entries.length && entries[entryCount]!.index <= batchEnd) apply(entries[entryCount++]!)
     batchCount++
     if (systemClock.monotonic() >= deadline) break
   }
@@ -262,26 +301,34 @@ function applyBatches<T>(options: ReadModelOptions<T>, { entries, batchEnds }: B
   return batchEnds.splice(0, batchCount).at(-1)!
 }
 
-function applyEntry<T>({ database, apply }: ReadModelOptions<T>, entry: Entry<T>): void {
+function callInTransaction<T>(
+  database: object,
+  name: string,
+  entry: Entry<T>,
+  callback: (entry: Entry<T>) => void,
+): void {
   let result: unknown
   try {
-    result = apply(entry)
+    result = callback(entry)
   } catch (cause) {
     const { index, key } = entry
-    throw Object.assign(new Error(`apply() failed at ${nameOf(entry)}: ${reasonOf(cause)}`, { cause }), { index, key })
+    throw Object.assign(new Error(`${name}() failed at ${nameOf(entry)}: ${reasonOf(cause)}`, { cause }), {
+      index,
+      key,
+    })
   }
 
   if (discardIfPromise(result))
     throw wrongType(
-      `apply() must be synchronous, but returned a promise or a query that has not run, at ${nameOf(entry)}. The transaction was rolled back. With Drizzle, end each query with .run(). If a promise has written to the database since, rebuild the read model in a new file`,
+      `${name}() must be synchronous, but returned a promise or a query that has not run, at ${nameOf(entry)}. The transaction was rolled back. With Drizzle, end each query with .run(). If a promise has written to the database since, rebuild the read model in a new file`,
     )
 
-  // SQLite rolls back by itself after some errors, such as a full disk. If `apply` has caught one, the remaining entries and
+  // SQLite rolls back by itself after some errors, such as a full disk. If the callback has caught one, the remaining entries and
   // the position would each commit alone, without the entries before them. The two names are node:sqlite's and better-sqlite3's.
   const { isTransaction, inTransaction } = database as { isTransaction?: boolean; inTransaction?: boolean }
   if ((isTransaction ?? inTransaction) === false)
     throw wrongType(
-      `apply() ended the transaction at ${nameOf(entry)}. It must not commit, roll back or catch the errors of SQLite`,
+      `${name}() ended the transaction at ${nameOf(entry)}. It must not commit, roll back or catch the errors of SQLite`,
     )
 }
 

@@ -29,7 +29,7 @@ export function sumsIn(database: Database, wal: ReadableWal<number>, { afterAppl
   database.exec('CREATE TABLE IF NOT EXISTS sums (key TEXT PRIMARY KEY, n INTEGER)')
   const add = database.prepare('INSERT INTO sums VALUES (?, ?) ON CONFLICT DO UPDATE SET n = n + excluded.n')
   const select = database.prepare('SELECT n FROM sums WHERE key = ?')
-  const { catchUp } = readModel(wal, {
+  const { catchUp, compact } = readModel(wal, {
     database,
     keyPrefix: 'k',
     apply({ index, key, data }) {
@@ -39,7 +39,7 @@ export function sumsIn(database: Database, wal: ReadableWal<number>, { afterAppl
     ...options,
   })
   const stored = (key = 'k') => (select.get(key) as { n: number } | undefined)?.n ?? 0
-  return { catchUp, stored, current: (key = 'k') => catchUp().then(() => stored(key)) }
+  return { catchUp, compact, stored, current: (key = 'k') => catchUp().then(() => stored(key)) }
 }
 
 export function readModelSuite(connect: (path: string) => Database): void {
@@ -371,6 +371,52 @@ export function readModelSuite(connect: (path: string) => Database): void {
     ])
   })
 
+  it('calls onDelete before apply for every firstVersion in the prefix, and keeps deleteKey() from apply', async () => {
+    const wal = await open()
+    const calls: unknown[] = []
+    const view = sums(wal, { apply: ({ data }) => calls.push(data), onDelete: key => calls.push(key) })
+    await wal.append(1, { key: 'k' })
+    await wal.append(2, { key: 'k', deletes: 'earlier' })
+    await wal.deleteKey('other', 0)
+    await wal.deleteKey('k', 0)
+    await view.catchUp()
+    expect(calls.splice(0)).toEqual([1, 'k', 2, 'k'])
+
+    await wal.deleteKey('k', 2000)
+    await wal.append(3, { key: 'k' })
+    await wal.compact()
+    await view.catchUp()
+    expect(calls).toEqual(['k', 3])
+  })
+
+  it.each([
+    [() => JSON.parse('{'), /^onDelete\(\) failed at entry 2 of key 'k'/],
+    [() => Promise.resolve(), /^onDelete\(\) must be synchronous, but returned a promise/],
+    [async () => undefined, /^onDelete\(\) must be synchronous, but is an async function/],
+  ])('applies nothing if onDelete throws or is asynchronous (case %#)', async (onDelete, message) => {
+    const wal = await open()
+    await wal.appendEntries([
+      { data: 1, key: 'k' },
+      { data: 2, key: 'k', deletes: 'earlier' },
+    ])
+    const view = sums(wal, { onDelete })
+    await expect(view.compact()).rejects.toThrow(message)
+    expect(view.stored()).toBe(0)
+  })
+
+  it('warns once of deletions without onDelete', async () => {
+    const logger = { debug() {}, info() {}, warn() {}, error: vi.fn() }
+    const wal = await open({ logger })
+    const view = sums(wal)
+    await fill(wal, 1).then(view.catchUp)
+    await wal.deleteKey('k', 0)
+    await wal.deleteKey('k2', 0)
+    await sums(wal, { file: 'other.db', onDelete() {} }).catchUp()
+    expect(logger.error).not.toHaveBeenCalled()
+    await view.catchUp()
+    expect(logger.error.mock.calls).toEqual([[expect.anything(), 'deletion received without onDelete']])
+  })
+
   it('refuses a database that was built for another prefix', async () => {
     const wal = await open()
     await fill(wal, 1)
@@ -411,7 +457,7 @@ export function readModelSuite(connect: (path: string) => Database): void {
   it('checks its arguments', async () => {
     const wal = await open()
     expect(() => sums({} as never)).toThrow(/expects a log/)
-    for (const options of [{ database: {} }, { apply: undefined }, { keyPrefix: '' }, { from: 5 }])
+    for (const options of [{ database: {} }, { apply: undefined }, { onDelete: 1 }, { keyPrefix: '' }, { from: 5 }])
       expect(() => sums(wal, options as never)).toThrow(`'${Object.keys(options)}'`)
   })
 }
