@@ -112,6 +112,8 @@ export class CheckpointFile {
   #file: TwoSlotFile | undefined
   /** After a failed write or fsync the file's content is unknown, so the next write creates a new file. */
   #mustReplace: boolean
+  /** Whether the stored value has an error's text. That can quote an entry, so the next write overwrites both slots. */
+  #hasFailure = false
 
   /** With `replace`, the first write replaces the existing file instead of updating it. */
   constructor(fs: FileSystem, path: string, options: { logId: string; replace: boolean }) {
@@ -126,6 +128,7 @@ export class CheckpointFile {
     const payload = encode(this.#logId, position, failure)
     try {
       await withIoErrors('storing the checkpoint', this.path, () => this.#write(payload))
+      this.#hasFailure = failure !== undefined
     } catch (error) {
       this.#mustReplace ||= !OWNERSHIP_ERRORS.has((error as WalError).code)
       await this.close()
@@ -174,7 +177,7 @@ export class CheckpointFile {
 
   async #writeOnce(payload: Buffer): Promise<void> {
     this.#file ??= this.#mustReplace ? undefined : await this.#open()
-    if (this.#file !== undefined) return this.#file.write(payload, { sync: true })
+    if (this.#file !== undefined) return this.#file.write(payload, { sync: true, both: this.#hasFailure })
     this.#file = await this.#publish(payload)
     this.#mustReplace = false
   }
@@ -183,7 +186,9 @@ export class CheckpointFile {
     const opened = await TwoSlotFile.open(this.#fs, this.path, MAGIC)
     if (opened.kind === 'unsupported') throw unsupportedVersionError(this.path, opened.version)
     if (opened.kind !== 'ok') return undefined
-    await closingOnError(opened.file, this.#assertOwnership(decode(Buffer.from(opened.payload))?.logId))
+    const record = decode(Buffer.from(opened.payload))
+    this.#hasFailure = record?.failure !== undefined
+    await closingOnError(opened.file, this.#assertOwnership(record?.logId))
     if (!(await closingOnError(opened.file, isHardLinked(opened.file.file)))) return opened.file
     // A hard-linked copy of the log shares this file, and its checkpoint must not move.
     await opened.file.close()
