@@ -231,7 +231,13 @@ export class Attempts<T> {
     const { entries, remaining } = rejection
     const leading = entries.filter((entry, i) => entry === part.stored[i])
     const unitStarts = new Set(unitsOf(leading, context).map(unit => unit[0]))
-    const storeNext = () => policy.giveUp(rejection, context.epochs).catch(fatal => this.#stop(fatal))
+    const onFailure = (fatal: unknown) => {
+      // A closing log can no longer tell whether an entry is deleted.
+      if (!control.isLogClosing || Object(fatal).code !== 'WAL_CLOSED') this.#stop(fatal)
+      control.abort()
+      return 'abandoned' as const
+    }
+    const storeNext = () => policy.giveUp(rejection, context.epochs).catch(onFailure)
 
     while (remaining.length > 0) {
       const result = await this.#guard(remaining, storeNext)

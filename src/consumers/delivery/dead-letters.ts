@@ -1,4 +1,5 @@
 import type { Log, LogEpoch } from '../../core/backend.js'
+import { isDeletion } from '../../core/deletions.js'
 import { withoutDepthLimit } from '../../core/depth.js'
 import { copyEntryOptions } from '../../core/entry.js'
 import { internalsOf } from '../../core/internals.js'
@@ -6,7 +7,15 @@ import { entryIdAt } from '../../core/position.js'
 import type { DeadLetterLog, Entry, FailedEntry, RunOptions } from '../../core/types.js'
 import { invalidOption } from '../../core/validate.js'
 import { summarizeError } from '../checkpoints/checkpoint.js'
+import type { Deletions } from '../state/reader.js'
 import type { ConsumerState } from '../state/state.js'
+import {
+  canCopyBytes,
+  DELETION_HEADER,
+  LetterDeletions,
+  SOURCE_LOG_HEADER,
+  secureDeletion,
+} from './letter-deletions.js'
 
 interface DeadLettersConfig<T> {
   state: ConsumerState<T>
@@ -20,9 +29,20 @@ interface Cause {
   readonly epochs: readonly LogEpoch[]
 }
 
+/** How many of the leading entries store() has dealt with. They are either all stored, or all deleted. */
+interface Handled {
+  readonly count: number
+  readonly isStored: boolean
+}
+
 /** Stores failed entries in the log or function of the `deadLetter` option. */
 export class DeadLetters<T> {
   readonly #config: DeadLettersConfig<T>
+  readonly #deletions: LetterDeletions<T> | undefined
+  /** Whether the target takes the stored bytes, and so several letters at once. */
+  readonly #copiesBytes: boolean
+  /** The calls of store() in flight, with their entries. */
+  readonly #storing = new Map<Promise<Handled>, readonly Entry<Buffer>[]>()
 
   constructor(config: DeadLettersConfig<T>) {
     this.#config = config
@@ -36,16 +56,62 @@ export class DeadLetters<T> {
         "Option 'deadLetter' of run() must be another log, or the consumer would receive its own dead letters",
       )
     }
+    this.#deletions = target && new LetterDeletions(config.state, target)
+    this.#copiesBytes = target !== undefined && canCopyBytes(log, target.log)
   }
 
-  /** Durably stores the first of `entries`, or as many as it can store atomically. Returns how many it stored. */
-  async store(entries: readonly Entry<Buffer>[], cause: Cause): Promise<number> {
+  get canDelete(): boolean {
+    return this.#deletions !== undefined
+  }
+
+  /** See `LetterDeletions`. */
+  async delete(deletions: Deletions): Promise<boolean> {
+    // The caller of store() receives its error.
+    for (const [storing, entries] of [...this.#storing])
+      if (entries.some(({ key }) => deletions.has(key!))) await storing.catch(() => undefined)
+    return this.#deletions!.delete(deletions)
+  }
+
+  /** Durably stores the first of `entries`, or as many as it can store atomically. Leaves out those that are deleted. */
+  store(entries: readonly Entry<Buffer>[], cause: Cause): Promise<Handled> {
+    const candidates = this.#copiesBytes ? entries : entries.slice(0, 1)
+    const storing = this.#storeUnlessDeleted(candidates, cause)
+    this.#storing.set(storing, candidates)
+    return storing.finally(() => this.#storing.delete(storing))
+  }
+
+  async #storeUnlessDeleted(entries: readonly Entry<Buffer>[], cause: Cause): Promise<Handled> {
+    const { log } = this.#config.state
+    const { keyIndex } = log
+    // Every entry with a `firstVersion` deletes all earlier ones of its key.
+    const isDeleted = (entry: Entry<Buffer>) =>
+      entry.key !== undefined &&
+      !isDeletion(entry) &&
+      keyIndex.lastDeletion(entry.key, { firstIndex: entry.index + 1, lastIndex: log.committedIndex }) !== undefined
+    const findLeading = () => {
+      const areDeleted = isDeleted(entries[0]!)
+      const end = entries.findIndex(entry => isDeleted(entry) !== areDeleted)
+      return { areDeleted, count: end < 0 ? entries.length : end }
+    }
+
+    const hasKeys = entries.some(({ key }) => key !== undefined)
+    const { areDeleted, count } = hasKeys
+      ? (keyIndex.tryQuery?.(findLeading) ?? (await keyIndex.query(findLeading)))
+      : findLeading()
+    if (!areDeleted) return { count: await this.#store(entries.slice(0, count), cause), isStored: true }
+
+    await secureDeletion(log, log.committedIndex)
+    return { count, isStored: false }
+  }
+
+  /** Returns how many entries it has stored. */
+  async #store(entries: readonly Entry<Buffer>[], cause: Cause): Promise<number> {
     const { state, target, tryDecode } = this.#config
     if (typeof target !== 'function') {
       return this.#append(target, entries, cause).catch(error => {
         // A whole chunk can expire at once, and the other log may have smaller limits.
         if (error?.code !== 'WAL_BATCH_TOO_LARGE' || entries.length === 1) throw error
-        return this.store(entries.slice(0, entries.length >> 1), cause)
+        return this.#store(entries.slice(0, entries.length >> 1), cause)
       })
     }
 
@@ -56,17 +122,14 @@ export class DeadLetters<T> {
   }
 
   async #append(target: DeadLetterLog<unknown>, entries: readonly Entry<Buffer>[], cause: Cause): Promise<number> {
-    const { state, tryDecode } = this.#config
-    const { data, bytes } = tryDecode(entries[0]!)
+    const { data, bytes } = this.#config.tryDecode(entries[0]!)
     const internals = internalsOf(target)
     const targetLog = internals?.log as Log<unknown> | undefined
 
     // Copy the stored bytes where possible. Re-encoding would store the upcast value and round large JSON numbers.
-    const isCompatible = targetLog !== undefined && [state.log.encoding.name, 'bytes'].includes(targetLog.encoding.name)
-    const letters = isCompatible ? entries : entries.slice(0, 1)
     let index: number
-    if (targetLog !== undefined && (isCompatible || bytes !== undefined)) {
-      const batch = letters.map(stored => ({ ...this.#optionsFor(stored, cause), data: stored.data }))
+    if (targetLog !== undefined && (this.#copiesBytes || bytes !== undefined)) {
+      const batch = entries.map(stored => ({ ...this.#optionsFor(stored, cause), data: stored.data }))
       if (internals?.shared) return internals.shared.appendEncoded(batch).then(() => batch.length)
       index = targetLog.acceptEncoded(batch).lastIndex
       await targetLog.committed(index)
@@ -79,7 +142,7 @@ export class DeadLetters<T> {
       // A JetStream log may offer no guarantee beyond the commit.
       if (error?.code !== 'WAL_UNSUPPORTED') throw error
     })
-    return letters.length
+    return entries.length
   }
 
   #optionsFor(stored: Entry<Buffer>, { error, epochs }: Cause) {
@@ -89,6 +152,8 @@ export class DeadLetters<T> {
       'walrus-source-id': entryIdAt(stored.index, epochs),
       'walrus-consumer': this.#config.state.name,
       'walrus-error': summarizeError(error).message,
+      ...(stored.key !== undefined && { [SOURCE_LOG_HEADER]: this.#config.state.history.logId }),
+      ...(isDeletion(stored) && { [DELETION_HEADER]: 'true' }),
     }
     return { ...copyEntryOptions(stored), headers }
   }

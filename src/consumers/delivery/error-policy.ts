@@ -5,6 +5,7 @@ import type { ConsumerEvents, Entry, FailedEntry, RetryAfter, RunDecision, RunOp
 import { invalidOption, objectWith, oneOf, optionsOf, rules, show, wrongType } from '../../core/validate.js'
 import { maximum } from '../../util/arrays.js'
 import { backoffDelay } from '../../util/backoff.js'
+import type { Deletions } from '../state/reader.js'
 import type { RetryReason } from '../state/retry-state.js'
 import type { ConsumerState } from '../state/state.js'
 import { DeadLetters } from './dead-letters.js'
@@ -369,31 +370,50 @@ export class ErrorPolicy<T> {
   /** Gives up the first of the remaining entries, or more. Returns a retry if the dead-letter log is full. */
   async giveUp(rejection: Rejection, epochs: readonly LogEpoch[]): Promise<'done' | Retry> {
     const { action, error, remaining } = rejection
-    let count = remaining.length
+    let handled = { count: remaining.length, isStored: false }
     try {
-      if (action === 'dead-letter') count = await this.#deadLetters!.store(remaining, { error, epochs })
+      if (action === 'dead-letter') handled = await this.#deadLetters!.store(remaining, { error, epochs })
     } catch (cause) {
       const { index } = remaining[0]!
       const { code } = Object(cause)
-      if (code === 'WAL_NO_SPACE') {
-        const delayMs = this.#backoffMs(++rejection.waits)
-        this.#config.state.warn({ err: cause, index, delayMs }, 'dead-letter log is full, waiting', 'error')
-        return { delayMs, error: cause, reason: undefined }
-      }
+      if (code === 'WAL_NO_SPACE') return this.#waitForSpace(cause, index, ++rejection.waits)
 
       const message = `Cannot store entry ${index} as a dead letter: ${reasonOf(describeError(cause))}`
       throw Object.assign(new AggregateError([cause, error], message), code !== undefined && { code })
     }
 
-    for (const { index } of remaining.splice(0, count)) this.#report(index, rejection)
+    for (const { index } of remaining.splice(0, handled.count)) this.#report(index, rejection, !handled.isStored)
     return 'done'
   }
 
-  #report(index: number, { action, error, hasExpired }: Rejection): void {
+  /** Whether `deadLetter` is a log of this package. The copies of any other target are the application's. */
+  get deletesLetters(): boolean {
+    return this.#deadLetters?.canDelete ?? false
+  }
+
+  /** Returns a retry if the dead-letter log is full. `waits` counts the calls for these deletions, from 1. */
+  async deleteLetters(deletions: Deletions, waits: number): Promise<'done' | 'again' | Retry> {
+    try {
+      return (await this.#deadLetters!.delete(deletions)) ? 'done' : 'again'
+    } catch (cause) {
+      const { code } = Object(cause)
+      if (code === 'WAL_NO_SPACE') return this.#waitForSpace(cause, undefined, waits)
+
+      const message = `Cannot delete the dead letters of a deleted key: ${reasonOf(describeError(cause))}`
+      throw Object.assign(new Error(message, { cause }), code !== undefined && { code })
+    }
+  }
+
+  #waitForSpace(error: unknown, index: number | undefined, waits: number): Retry {
+    const delayMs = this.#backoffMs(waits)
+    this.#config.state.warn({ err: error, index, delayMs }, 'dead-letter log is full, waiting', 'error')
+    return { delayMs, error, reason: undefined }
+  }
+
+  #report(index: number, { action, error, hasExpired }: Rejection, isSkip: boolean): void {
     const { state, emit } = this.#config
-    const isSkip = action === 'skip'
     // Nobody has decided about expired entries. Without a logger, the level makes their loss a process warning.
-    const level = isSkip && hasExpired ? 'error' : 'warn'
+    const level = action === 'skip' && hasExpired ? 'error' : 'warn'
     state.warn({ err: error, index }, isSkip ? 'entry skipped' : 'entry dead-lettered', level)
     state.recordGivenUp()
     emit(isSkip ? 'skip' : 'deadLetter', { index, error })

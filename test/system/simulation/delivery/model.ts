@@ -97,6 +97,13 @@ export class LogModel {
     return messages.sort((a, b) => a.index! - b.index!)
   }
 
+  /** Whether a later message has deleted this one. That message's append may not have resolved yet. */
+  isDeleted(message: Message): boolean {
+    const deletes = (other: Message) =>
+      other.deletes && other.key === message.key && (other.index ?? Infinity) > message.index!
+    return message.key !== undefined && this.messages.some(deletes)
+  }
+
   /** The messages that the deletions up to this index hide. */
   hiddenUpTo(lastIndex: number): Message[] {
     const messages = this.between(0, lastIndex)
