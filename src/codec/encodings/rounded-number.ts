@@ -1,0 +1,55 @@
+/* Tells a number that JavaScript would change from a double that another program has printed in its own way. */
+
+/** V8 skips ahead only in a pattern without counts or alternatives, which makes these twice as fast as one. */
+const MANY_DIGITS = /* @__PURE__ */ new RegExp(/* @__PURE__ */ '[\\d.]'.repeat(16))
+const LARGE_EXPONENT = /\d[eE][+-]?\d\d\d/
+
+/** The longest double written out in full has 309 digits before the point and 1,074 after it. */
+const MAX_LITERAL_LENGTH = 1400
+
+/** Returns the first number in valid JSON whose value would change if it were parsed and serialized again. */
+export function findRoundedNumber(json: string): string | undefined {
+  // A double preserves any 15 significant digits with a two-digit exponent.
+  if (!MANY_DIGITS.test(json) && !LARGE_EXPONENT.test(json)) return undefined
+  const withoutStrings = json.replace(/\\./g, '').replace(/"[^"]*"/g, '')
+  return withoutStrings.match(/-?\d[\d.eE+-]*/g)?.find(isRounded)
+}
+
+function isRounded(literal: string): boolean {
+  const value = Math.abs(Number(literal))
+  const digits = significantDigits(literal)
+  if (digits === significantDigits(String(value))) return false
+
+  // Every digit of an integer counts, because it may be an id.
+  const isFraction = literal.includes('.') && literal.length <= MAX_LITERAL_LENGTH
+  if (!isFraction || value === 0 || value === Infinity) return true
+
+  // 17 digits are how C's "%.17g" and SQLite print a double, and SQLite's last one is not always the nearest. Below
+  // 2^-1022 a double has fewer digits, so the distance has to show that none was lost.
+  const has17Digits = digits!.length === 17
+  if (has17Digits && value >= 2 ** -1022) return false
+
+  const { distance, lastDigit, exact } = measure(literal, value)
+  return 2n * distance > lastDigit && !(has17Digits && distance << 52n <= exact)
+}
+
+/** Without leading and trailing zeros. Undefined for zero. */
+function significantDigits(number: string): string | undefined {
+  return /[1-9](\d*[1-9])?/.exec(number.split(/e/i)[0]!.replace('.', ''))?.[0]
+}
+
+/** The double, its distance from the literal, and one unit of the literal's last digit, as integers of one scale. */
+function measure(literal: string, value: number): { exact: bigint; distance: bigint; lastDigit: bigint } {
+  const [, whole, fraction, exponent = '0'] = /(\d+)\.(\d+)(?:e(.+))?/i.exec(literal)!
+  const powerOfTen = Number(exponent) - fraction!.length
+
+  // Doubling is exact.
+  let numerator = value
+  let doublings = 0n
+  for (; !Number.isInteger(numerator); doublings++) numerator *= 2
+
+  const exact = BigInt(numerator) * 10n ** BigInt(Math.max(0, -powerOfTen))
+  const lastDigit = (10n ** BigInt(Math.max(0, powerOfTen))) << doublings
+  const difference = BigInt(whole! + fraction!) * lastDigit - exact
+  return { exact, distance: difference < 0n ? -difference : difference, lastDigit }
+}
