@@ -1,0 +1,23 @@
+import { expect, it } from 'vitest'
+import { runNode } from '../helpers/process.js'
+import { sample, writeProgram } from './programs.js'
+
+it('processes every segment under retention, however slow the work is', async () => {
+  const recipe = sample('guides/streams.md', 'countSealed').split('// Usage')[0]!
+  // The work on the first segment lasts until the writer is far beyond `maxSegments`.
+  const cwd = writeProgram(`
+    import { setTimeout } from 'node:timers/promises'
+    import { lastValueFrom, take, toArray } from 'rxjs'
+    import { health } from 'walrus-wal'
+    const written = Promise.withResolvers()
+    ${recipe.replace('// Do your work here', 'await written.promise //')}
+    const counting = lastValueFrom(counts.pipe(take(29), toArray()))
+    for (let i = 0; i < 29 * 2 + 1; i++) await wal.append('word')
+    written.resolve()
+    console.log((await counting).join(''), health(wal).ok)
+
+    await wal.rotate()
+    while ((await wal.segments()).length > 4) await setTimeout(10)`)
+  const { ended, output } = await runNode(['--no-warnings', 'main.mjs'], { cwd, timeoutMs: 60_000 })
+  expect({ ended, output }).toEqual({ ended: 0, output: `${'2'.repeat(29)} true\n` })
+})
