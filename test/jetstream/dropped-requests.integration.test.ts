@@ -1,5 +1,5 @@
 import { jetstreamManager } from '@nats-io/jetstream'
-import type { NatsConnection } from '@nats-io/nats-core'
+import { type NatsConnection, TimeoutError } from '@nats-io/nats-core'
 import { expect, it } from 'vitest'
 import { connectThroughProxy, intercept } from './connections.js'
 import { eventually, noPeriodicCheck, openWriter, startNodes, storedData, uniqueName } from './helpers.js'
@@ -32,6 +32,19 @@ it.each(['request', 'response'] as const)('stores a write once if a reconnect dr
   proxied.disconnect()
   expect([await appended, await wal.append('b')]).toEqual([1, 2])
   expect(await storedData(nats.nc, name)).toEqual(['a', 'b'])
+})
+
+it.each(['WAL_', 'KV_WALC_'])('repeats the creation of %s* that times out although it has succeeded', async prefix => {
+  const name = uniqueName()
+  let creations = 0
+  const connection = intercept(nats.nc, async (subject, send) => {
+    const response = await send()
+    if (subject.endsWith(`STREAM.CREATE.${prefix}${name}`) && ++creations === 1) throw new TimeoutError()
+    return response
+  })
+  const wal = await openWriter(connection, name)
+  await wal.consumer('view').checkpoint(await wal.append('a'))
+  expect(creations).toBeGreaterThan(0)
 })
 
 it('repeats a direct get that a reconnect has dropped, without falling back to the leader', async () => {
