@@ -15,10 +15,10 @@ const NO_DATA = Buffer.alloc(0)
  * recomputed: an entry that was corrupted in memory stays corrupt.
  */
 export function eraseEntry(memory: Memory, position: number): boolean {
+  if (isStub(memory, position)) return false
   const { bytes, words } = memory
   const word = position >> 2
   const flags = words[word + 2]!
-  if ((flags & FLAG_ERASED) !== 0) return false
   const end = dataEndAt(memory, position)
   const start = end - words[word + 1]!
   const patchAt = end - CHECKSUM_BYTES
@@ -33,7 +33,6 @@ export function eraseEntry(memory: Memory, position: number): boolean {
   return true
 }
 
-/** The size of the verified entry at `position` without padding, or 0 if it is not a stub. */
-export function stubSize(memory: Memory, position: number): number {
-  return (memory.words[(position >> 2) + 2]! & FLAG_ERASED) === 0 ? 0 : dataEndAt(memory, position) - position
+export function isStub({ words }: Memory, position: number): boolean {
+  return (words[(position >> 2) + 2]! & FLAG_ERASED) !== 0
 }

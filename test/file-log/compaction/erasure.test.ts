@@ -4,9 +4,11 @@ import { internalsOf } from '../../../src/core/internals.js'
 import type { Wal } from '../../../src/core/types.js'
 import type { FileLog } from '../../../src/file-log/file-log.js'
 import type { Progress } from '../../../src/index.js'
+import { NEW_KEY_TABLE_NAME } from '../../../src/segments/model/name.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { closeAfterEach, directory, type LogOptions, openLog } from '../../helpers/open-log.js'
 import { segmentsIn } from '../../helpers/small-log.js'
+import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
 import { filesIn, filesWith, fill, indexesOf, LIVE } from './fixture.js'
 
 const track = closeAfterEach(() => undefined)
@@ -20,6 +22,22 @@ async function deletedLog(options: LogOptions & { encoding?: undefined } = {}) {
 }
 
 describe('compact()', () => {
+  it.each([
+    ['finishes', undefined],
+    ['is stopped', () => expect.unreachable('stopped')],
+  ])('writes the key table of the segment that it seals once if it %s', async (_name, onProgress) => {
+    const fs = new SimulatedFileSystem()
+    const counting = new CountingFileSystem(fs)
+    const wal = await openLog(counting.fileSystem)
+    await wal.append('SECRET', { key: 'gone' })
+    await wal.deleteKey('gone', 'tombstone')
+
+    const compacting = wal.compact({ onProgress })
+    await (onProgress ? expect(compacting).rejects.toThrow('stopped') : compacting)
+    await wal.close()
+    expect(counting.calls(RegExp(`^rename ${NEW_KEY_TABLE_NAME}`))).toBe(1)
+  })
+
   it('removes deleted payloads and headers from every file, and changes nothing else', async () => {
     const { fs, wal } = await deletedLog()
     const before = await wal.replay().toArray()
