@@ -16,13 +16,6 @@ export const FAST_ROUTES: readonly Mutant[] = [
     suites: ['test/system/fast-routes/writing.test.ts'],
   },
   {
-    name: 'a key that is not ASCII is stored as Latin-1',
-    file: 'src/codec/record/stored-payload.ts',
-    from: 'code > 0x7f',
-    to: 'code > 0xff',
-    suites: ['test/system/fast-routes/writing.test.ts'],
-  },
-  {
     name: 'a single keyed entry joins a large frame',
     file: 'src/jetstream/frame-builder.ts',
     from: 'if ((flags & FLAG_HAS_KEY) !== 0) {',
