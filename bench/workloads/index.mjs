@@ -34,6 +34,7 @@ import { sustained } from './sustained.mjs'
  * @property {number} [maxRounds] Limits the rounds of a process, for steps that take seconds.
  * @property {number} [processes] Divides the rounds among this many processes per contender.
  * @property {boolean} [singleRound] For counts that need no warm-up or repetition.
+ * @property {boolean} [isOmittedFromReadme] For a workload of `jobs` that only the performance page shows.
  * @property {boolean} [isOptIn] Runs only if it or its group is named.
  * @property {(context: object) => unknown} [skip] Returns a reason if the workload cannot run.
  */

@@ -12,6 +12,7 @@ import { payloads, random, times } from '../lib/data.mjs'
 import { stores } from '../lib/stores.mjs'
 import { commandContender, histories } from './commands.mjs'
 import { importJob } from './lines.mjs'
+import { programJobs } from './programs.mjs'
 import { serviceJob } from './service.mjs'
 
 const COLD_START = fileURLToPath(new URL('../lib/cold-start.mjs', import.meta.url))
@@ -222,7 +223,7 @@ const boundedBuffer = name => async context => {
 
 const inTwoProcesses = workload => ({ ...workload, processes: workload.singleRound ? 1 : 2 })
 
-/** The table in the README: at most seven rows, chosen by job. It must keep the workloads that walrus-wal loses. */
+/** The table in the README: at most eight rows, chosen by job. It must keep the workloads that walrus-wal loses. */
 export const jobs = [
   {
     name: 'retention',
@@ -233,6 +234,7 @@ export const jobs = [
   },
   importJob,
   { name: 'projection', title: 'Rebuild state from `replay()`', ...readWorkload('json', project) },
+  ...programJobs,
   serviceJob,
   {
     name: 'append-1-writer',

@@ -16,6 +16,11 @@ import { openSqlite } from '../lib/stores.mjs'
 
 const MAIN = fileURLToPath(new URL('../lib/programs/main.mjs', import.meta.url))
 
+/** Resolves with the JSON that lib/programs/main.mjs prints. */
+export async function runProgram(config) {
+  return (await promisify(execFile)(process.execPath, [MAIN, JSON.stringify(config)])).stdout
+}
+
 const oneIn = count => random(count) === 1
 
 async function saveAsLog(path, records, { openWal, json }) {
@@ -173,13 +178,12 @@ const contender = (program, variant, figure) => async context => {
     const directory = mkdtempSync(join(context.directory, 'run-'))
     const source = join(directory, 'source')
     cpSync(join(fixture, 'source'), source, { recursive: true })
-    const config = { program: program.name, variant, root, directory, source, url }
-    const { stdout } = await promisify(execFile)(process.execPath, [MAIN, JSON.stringify(config)])
+    const usage = await runProgram({ program: program.name, variant, root, directory, source, url })
 
     const results = [...(await storedResults[variant](directory, walrus)), ...received.splice(0)]
     assert.ok(sortedText(results) === expected, `${variant}() of ${program.name} gave wrong results`)
     rmSync(directory, { recursive: true })
-    return stdout
+    return usage
   }
 
   let round = 0
@@ -193,7 +197,7 @@ const contender = (program, variant, figure) => async context => {
   }
 }
 
-function cannotRun({ walrus }) {
+export function cannotRun({ walrus }) {
   if (process.platform !== 'linux') return 'needs Linux'
   return walrus.openStateStore === undefined && 'a build has no openStateStore()'
 }
