@@ -1,5 +1,5 @@
 // Change data capture from PostgreSQL. Kill it at any point and start it again: each transaction is stored exactly
-// once, as one atomic batch. README.md describes the server setup.
+// once, as one atomic batch. postgres-capture.md describes the server setup, and the changes that PostgreSQL does not send.
 import pg from 'pg'
 import { LogicalReplicationService, type Pgoutput, PgoutputPlugin } from 'pg-logical-replication'
 import { json, openWal } from 'walrus-wal'
@@ -94,6 +94,17 @@ async function inspectServer(connectionString: string) {
 
     const { rowCount } = await client.query(`SELECT FROM pg_publication WHERE pubname = '${PUBLICATION}'`)
     if (!rowCount) throw new Error(`Publication "${PUBLICATION}" does not exist. See postgres-capture.md.`)
+
+    // By default, the server names each row's partition, so a reader that selects by table would miss the row.
+    const partitions = await client.query(`
+      SELECT FROM pg_publication JOIN pg_publication_tables USING (pubname)
+        JOIN pg_namespace ON nspname = schemaname
+        JOIN pg_class ON relnamespace = pg_namespace.oid AND relname = tablename
+      WHERE pubname = '${PUBLICATION}' AND relispartition AND NOT pubviaroot`)
+    if (partitions.rowCount) {
+      const remedy = `ALTER PUBLICATION ${pg.escapeIdentifier(PUBLICATION)} SET (publish_via_partition_root = true)`
+      throw new Error(`The server would name partitions instead of their tables. For later changes, run: ${remedy}`)
+    }
 
     const { id, systemid, timeline, endLsn } = await identify(client)
     const forks = new Map<string, bigint>()

@@ -7,6 +7,7 @@ import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { json, openWal } from 'walrus-wal'
 import type { Change } from '../../examples/exactly-once-ingestion/postgres-capture.js'
+import { fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { compileExamples } from './compile.js'
 import { type PostgresServer, startPostgres } from './postgres-server.js'
@@ -160,6 +161,60 @@ it('stores updates, deletes and truncations with exact values', async () => {
     { operation: 'update', table, before: { id: '1' }, after: { id: '2', xid: null, at } },
     { operation: 'delete', table, before: { id: '2' } },
     { operation: 'truncate', table },
+  ])
+})
+
+/** Replaces the publication with that of postgres-capture.md, for a table `visits` with one partition. */
+async function publishVisits(): Promise<void> {
+  const page = readFileSync(fromRoot('examples/exactly-once-ingestion/postgres-capture.md'), 'utf8')
+  await pool.query(`
+    DROP PUBLICATION walrus;
+    DROP TABLE IF EXISTS visits;
+    CREATE TABLE visits (id int PRIMARY KEY, twice int GENERATED ALWAYS AS (2 * id) STORED) PARTITION BY RANGE (id);
+    CREATE TABLE visits_1 PARTITION OF visits FOR VALUES FROM (0) TO (10);
+    ${/CREATE PUBLICATION.*?\);/s.exec(page)![0].replace('orders', 'orders, visits')}`)
+}
+
+it('names the table of a partition, and includes stored generated columns', async () => {
+  await publishVisits()
+  await pool.query('INSERT INTO visits VALUES (2); TRUNCATE visits')
+  await catchUp()
+  expect((await readChanges()).slice(0, -1)).toEqual([
+    { operation: 'insert', table: 'public.visits', after: { id: '2', twice: '4' } },
+    { operation: 'truncate', table: 'public.visits' },
+  ])
+})
+
+it('does not start on a publication that names partitions', async () => {
+  await publishVisits()
+  await pool.query('ALTER PUBLICATION walrus SET (publish_via_partition_root = false)')
+  const { status, stderr } = await (await startCapture()).exited
+  expect(status).toBe(1)
+
+  await pool.query(/run: (ALTER PUBLICATION "walrus".*)/.exec(stderr)![1]!)
+  await catchUp()
+})
+
+it('misses the changes that its page lists, and stores what the page advises instead', async () => {
+  await publishVisits()
+  await pool.query(`
+    INSERT INTO visits VALUES (1);
+    ALTER TABLE visits ADD cents int DEFAULT 5;
+    ALTER TABLE visits ALTER cents TYPE bigint USING cents * 100;
+    ALTER TABLE visits ADD seen int;
+    UPDATE visits SET seen = 1;
+    CREATE TABLE visits_2 (LIKE visits INCLUDING ALL);
+    INSERT INTO visits_2 VALUES (11);
+    ALTER TABLE visits ATTACH PARTITION visits_2 FOR VALUES FROM (10) TO (20);
+    TRUNCATE visits_2;
+    DELETE FROM visits_1;
+    DROP TABLE visits_1`)
+  await catchUp()
+  const table = 'public.visits'
+  expect((await readChanges()).slice(0, -1)).toEqual([
+    { operation: 'insert', table, after: { id: '1', twice: '2' } },
+    { operation: 'update', table, after: { id: '1', twice: '2', cents: '500', seen: '1' } },
+    { operation: 'delete', table, before: { id: '1' } },
   ])
 })
 
