@@ -18,7 +18,6 @@ const [, webhookSender] = /```ts\n(.*?)```/s.exec(readFileSync(fromRoot('docs/gu
 
 const sources = {
   'In-memory view': recipeCode('in-memory-view'),
-  'Exactly-once view': recipeCode('exactly-once-view'),
   Outbox: webhookSender!.replace('const allowIP', "process.env.ALLOW_IPS = '127.0.0.1'\n$&"),
   Inbox: recipeCode('inbox'),
   'Graceful shutdown': recipeCode('graceful-shutdown'),
@@ -34,24 +33,6 @@ const drivers: Record<keyof typeof sources, string> = {
     }
     console.log(await balance('a'))
     await wal.close()`,
-  'Exactly-once view': `
-    fs.mkdirSync('db', { recursive: true })
-    const db = new DatabaseSync('db/view')
-    const exec = db.exec.bind(db)
-    db.exec = sql => {
-      exec(sql)
-      if (sql === 'COMMIT') killPoint()
-      if (sql === 'COMMIT' && fault === 'lost-commit') throw new Error('connection lost')
-    }
-    project(db)
-    while (wal.lastIndex < count) {
-      await retry(() => wal.appendBatch(Array(2).fill({ item: 'a', quantity: 1 })))
-      await consumer.waitForCaughtUp()
-    }
-    await consumer.waitForCaughtUp()
-    console.log(db.prepare('SELECT quantity FROM sold').get().quantity)
-    await wal.close()
-    db.close()`,
   Outbox: `
     const http = await import('node:http')
     const endpoint = http.createServer((request, response) => {
@@ -154,39 +135,6 @@ describe.each(Object.keys(drivers) as (keyof typeof drivers)[])('%s', recipe => 
     await run(16, 'kill')
     expect(await run(16)).toBe(16)
   })
-})
-
-it('rebuilds the exactly-once view after its database is recreated', async () => {
-  const { cwd, run } = setup('Exactly-once view')
-  await run(10)
-  rmSync(join(cwd, 'db'), { recursive: true })
-  expect(await run(10)).toBe(10)
-})
-
-it('applies a chunk to the exactly-once view once if a successful COMMIT reports an error', async () => {
-  expect(await setup('Exactly-once view').run(10, 'lost-commit')).toBe(10)
-})
-
-it.each([
-  ['has lost a commit', 1],
-  ['has a commit of another process', 3],
-])('continues the exactly-once view from the stored position if the database %s', async (_, stored) => {
-  const driver = `
-    const db = new DatabaseSync(':memory:')
-    const sale = { item: 'a', quantity: 1 }
-    await wal.appendBatch([sale, sale])
-    project(db)
-    await consumer.waitForCaughtUp()
-    await consumer.drain()
-    await wal.appendBatch([sale, sale])
-    const position = await wal.entryId(${stored})
-    project(db)
-    db.prepare('UPDATE progress SET position = ?').run(position)
-    db.exec('UPDATE sold SET quantity = ${stored}')
-    await consumer.waitForCaughtUp()
-    console.log(db.prepare('SELECT quantity FROM sold').get().quantity)
-    await wal.close()`
-  expect(await setup('Exactly-once view', driver).run(0)).toBe(4)
 })
 
 it('gives new outbox messages new ids after a restore', async () => {

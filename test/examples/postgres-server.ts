@@ -1,7 +1,8 @@
-import { execFileSync, spawn } from 'node:child_process'
+import { execFileSync, type SpawnOptionsWithoutStdio, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { chownSync, existsSync, rmSync } from 'node:fs'
+import { chownSync, existsSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { requireTools } from '../helpers/machine.js'
 import { fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
@@ -15,14 +16,38 @@ export interface PostgresServer {
   stop(signal?: 'SIGINT' | 'SIGQUIT'): Promise<void>
 }
 
+/** Neither PostgreSQL nor PgBouncer runs as root. */
+const user = process.getuid?.() === 0 ? { uid: 65534, gid: 65534 } : undefined
+
+function serverDirectory(name: string): string {
+  const directory = tempDirectory(name)
+  if (user) chownSync(directory, user.uid, user.gid)
+  return directory
+}
+
+/** Resolves once the server has printed `ready`, with a function that sends it a signal and waits for its exit. */
+async function launch(program: string, args: string[], options: SpawnOptionsWithoutStdio, ready: RegExp) {
+  const server = spawn(program, args, options)
+  const exited = once(server, 'exit')
+  await new Promise<void>((resolve, reject) => {
+    let output = ''
+    server.stderr.on('data', chunk => {
+      output += chunk
+      if (ready.test(output)) resolve()
+    })
+    exited.then(() => reject(new Error(`${program} exited during startup:\n${output}`)), reject)
+  })
+  return (signal: NodeJS.Signals) => {
+    server.kill(signal)
+    return exited
+  }
+}
+
 /** Starts a temporary server with logical replication, or a standby of `primary`. It listens only on a Unix socket. */
 export async function startPostgres(primary?: PostgresServer): Promise<PostgresServer> {
   const bin = fromRoot('build/tools/conda/postgres/bin')
   if (!existsSync(bin)) throw new Error('PostgreSQL is not installed. Run scripts/install-test-tools.sh.')
-  const directory = tempDirectory('postgres')
-  // PostgreSQL does not run as root.
-  const user = process.getuid?.() === 0 ? { uid: 65534, gid: 65534 } : undefined
-  if (user) chownSync(directory, user.uid, user.gid)
+  const directory = serverDirectory('postgres')
   const options = { ...user, cwd: directory, env: { PATH: process.env['PATH'], PGDATA: directory, LC_ALL: 'C' } }
   const run = (program: string, ...args: string[]) =>
     execFileSync(join(bin, program), [...args, '--no-sync'], { ...options, stdio: 'pipe' })
@@ -40,37 +65,47 @@ export async function startPostgres(primary?: PostgresServer): Promise<PostgresS
     '-k',
     directory,
   ]
-  async function launch() {
-    const server = spawn(join(bin, 'postgres'), settings, options)
-    const exited = once(server, 'exit')
-    await new Promise<void>((resolve, reject) => {
-      let output = ''
-      server.stderr.on('data', chunk => {
-        output += chunk
-        if (/ready to accept (read.only )?connections/.test(output)) resolve()
-      })
-      exited.then(() => reject(new Error(`PostgreSQL exited during startup:\n${output}`)), reject)
-    })
-    return (signal: NodeJS.Signals) => {
-      server.kill(signal)
-      return exited
-    }
-  }
+  const start = () => launch(join(bin, 'postgres'), settings, options, /ready to accept (read.only )?connections/)
 
-  let shutDown = await launch()
+  let shutDown = await start()
   return {
     url: `postgres://postgres@${encodeURIComponent(directory)}:5432/postgres`,
     async restart(whileStopped) {
       await shutDown('SIGINT')
       whileStopped(directory)
-      shutDown = await launch()
+      shutDown = await start()
     },
     async crash() {
       await shutDown('SIGQUIT')
-      shutDown = await launch()
+      shutDown = await start()
     },
     async stop(signal = 'SIGQUIT') {
       await shutDown(signal)
+      rmSync(directory, { recursive: true, force: true })
+    },
+  }
+}
+
+/** Starts a pooler that gives each transaction any of the server's connections. */
+export async function startPgBouncer(server: PostgresServer): Promise<{ url: string; stop(): Promise<void> }> {
+  requireTools('pgbouncer')
+  const directory = serverDirectory('pgbouncer')
+  const settings = [
+    '[databases]',
+    `* = host=${decodeURIComponent(new URL(server.url).hostname)} user=postgres`,
+    '[pgbouncer]',
+    `unix_socket_dir = ${directory}`,
+    'auth_type = any',
+    'pool_mode = transaction',
+    'server_login_retry = 0',
+  ]
+  writeFileSync(join(directory, 'pgbouncer.ini'), settings.join('\n'))
+  const shutDown = await launch('pgbouncer', ['pgbouncer.ini'], { ...user, cwd: directory }, /process up/)
+
+  return {
+    url: `postgres://postgres@${encodeURIComponent(directory)}:6432/postgres`,
+    async stop() {
+      await shutDown('SIGKILL')
       rmSync(directory, { recursive: true, force: true })
     },
   }
