@@ -50,6 +50,16 @@ describe('onLost', () => {
     expect({ lost, calls }).toEqual({ lost: [{ firstIndex: 2, lastIndex: 4 }], calls: [[5]] })
   })
 
+  it.each(['retry', 'split'] as const)("is retried with onError: '%s'", async onError => {
+    const wal = await filled(5)
+    wal.consumer('view').seek(2)
+    await wal.truncateBefore(5)
+    const onLost = vi.fn().mockRejectedValueOnce(new Error('no'))
+    const { calls, caughtUp, running } = start(wal, { onError, onLost, retry: { maxDelayMs: 1 } })
+    await Promise.race([caughtUp(), running])
+    expect([onLost.mock.calls.length, calls]).toEqual([2, [[5]]])
+  })
+
   it("does not cover a diverged history or a handler's own error", async () => {
     const wal = await filled(3)
     const onLost = () => expect.unreachable()

@@ -148,6 +148,18 @@ it('keeps entries that have replaced shipped ones from retention and from trimWa
   expect(reopened.firstIndex).toBe(2)
 })
 
+it('does not move over entries that replace shipped ones during an outage', async () => {
+  const { wal, shipper, store } = await shippedLog({}, { retentionGraceMs: 0 })
+  await fill(wal, 4)
+  await shipper.flush()
+  store.before = unreachable
+  await wal.truncateAfter(1)
+  await fill(wal, 4)
+  shipper.flush().catch(() => undefined)
+  await until(() => shipper.status === 'waiting')
+  expect(wal.consumers()).toMatchObject([{ checkpointIndex: 1 }])
+})
+
 it('is separate for each archive', async () => {
   const { fixture, wal, shipper } = await shippedLog({ retention })
   const other = await fixture.ship(wal, {}, Object.assign(new MemoryStore(), { name: 's3://other/memory' }))
