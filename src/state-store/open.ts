@@ -4,6 +4,7 @@ import type { Wal } from '../core/types.js'
 import { checkOptions, invalidOption, rules, show } from '../core/validate.js'
 import { Changelog } from './changelog.js'
 import { Committer } from './committer.js'
+import { setOpenMarker } from './open-marker.js'
 import { Output } from './output.js'
 import { recover } from './recovery.js'
 import { StateStoreImpl } from './store.js'
@@ -49,6 +50,7 @@ async function open(changelog: Changelog, output: Output | undefined, skipGaps: 
   const supervisor = new Supervisor(changelog, output)
   try {
     const committer = await Committer.resume(changelog, output, await recover(changelog, output, skipGaps))
+    await setOpenMarker(changelog, output !== undefined)
     supervisor.assertWorking()
     return new StateStoreImpl(committer, supervisor)
   } catch (error) {

@@ -41,7 +41,11 @@ export class Output extends StoreLog {
   }
 
   /** Durably appends the batch that `mark` announces. `previous` is the mark of the commit before it. */
-  async append(results: readonly EncodedResult[], mark: Required<Mark>, previous: Mark): Promise<Refusal | undefined> {
+  async append(
+    results: readonly EncodedResult[],
+    mark: Required<Pick<Mark, 'sequence' | 'batch'>>,
+    previous: Mark,
+  ): Promise<Refusal | undefined> {
     const { log } = this
     this.#batchEnd = Infinity
     do {

@@ -4,11 +4,12 @@ import { parsePosition } from '../core/position.js'
 import type { Entry } from '../core/types.js'
 import { show } from '../core/validate.js'
 import { type Check, either, hexOf, isCount, listOf, shapeOf } from '../util/shape.js'
-import { deletionOf, type Item, toItem } from './value.js'
+import type { KeyedItem } from './state.js'
+import { sizeOf, toItem } from './value.js'
 
 export const VERSION = 1
-/** What a mark counts for, in the unit of `Item.size`. */
-export const MARK_SIZE = 200
+/** What a log adds to the entries of a small commit, in the unit of `Item.size`. */
+const FRAMING_SIZE = 100
 
 /** Some of the changes of a commit. */
 export interface Part {
@@ -27,6 +28,8 @@ export interface Mark {
   readonly inputs: readonly InputPosition[]
   /** Set if the commit has results. */
   readonly batch?: BatchReference
+  /** Set from the first call of an `onDelete` on, so that monitoring expects compact() also after a restart. */
+  readonly erases?: true
 }
 
 export interface InputPosition {
@@ -49,24 +52,29 @@ export function isMark(record: Part | Mark): record is Mark {
   return !('changes' in record)
 }
 
+export function sizeOfMark(mark: Mark): number {
+  return JSON.stringify(mark).length + FRAMING_SIZE
+}
+
 /** Cuts changes into parts of at most `maxSize`, so that no limit of the log limits a commit. A larger item stays alone. */
-export function* toParts(items: ReadonlyMap<string, Item>, maxSize: number): Generator<{ part: Part; size: number }> {
+export function* toParts(items: Iterable<KeyedItem>, maxSize: number): Generator<{ part: Part; size: number }> {
   let part: Part = { stateStore: VERSION, changes: [] }
   let size = 0
   for (const [key, item] of items) {
-    if (size > 0 && size + item.size > maxSize) {
+    const itemSize = sizeOf(key, item)
+    if (size > 0 && size + itemSize > maxSize) {
       yield { part, size }
       part = { stateStore: VERSION, changes: [] }
       size = 0
     }
-    part.changes.push(item.value === undefined ? [key] : [key, item.value])
-    size += item.size
+    part.changes.push(item === undefined ? [key] : [key, item.value])
+    size += itemSize
   }
   if (size > 0) yield { part, size }
 }
 
-export function itemOf([key, value]: Part['changes'][number]): Item {
-  return value === undefined ? deletionOf(key) : toItem(key, value)
+export function itemOf([key, value]: Part['changes'][number]): KeyedItem[1] {
+  return value === undefined ? undefined : toItem(key, value)
 }
 
 const isString: Check = value => typeof value === 'string'
@@ -87,6 +95,7 @@ const isValidMark = /* @__PURE__ */ shapeOf<Mark>({
   sequence: value => typeof value === 'string' && /^\d{1,20}$/.test(value),
   inputs: /* @__PURE__ */ listOf(isInputPosition),
   batch: /* @__PURE__ */ either(undefined, isBatch),
+  erases: value => value === undefined || value === true,
 })
 
 /** Returns undefined for an entry that other code has appended. */

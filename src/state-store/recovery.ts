@@ -1,18 +1,20 @@
 import { WalError } from '../core/errors.js'
 import { internalsOf, STATE_STORE_NAME } from '../core/internals.js'
 import type { Changelog } from './changelog.js'
-import { Layer } from './layer.js'
 import type { Output } from './output.js'
-import { FIRST_MARK, isMark, itemOf, MARK_SIZE, type Mark, parseRecord } from './records.js'
+import { FIRST_MARK, isMark, itemOf, type Mark, parseRecord, sizeOfMark } from './records.js'
+import { SortedMap } from './sorted-map.js'
+import { type KeyedItem, State } from './state.js'
+import { type Item, sizeOf } from './value.js'
 
 export interface Recovered {
-  readonly state: Layer
+  readonly state: State
   /** The mark of the last commit, without its batch. */
   readonly mark: Mark
   /** The size of the records since `mark.from`. */
   readonly loggedSize: number
-  /** The keys that an unfinished commit has changed in the changelog. */
-  readonly uncommittedKeys: readonly string[]
+  /** The committed items of the keys that an unfinished commit has changed in the changelog. */
+  readonly undo: readonly KeyedItem[]
   /** Whether the changelog ends with `mark`, and no other sequence of the output would be accepted. */
   readonly isConfirmed: boolean
 }
@@ -35,7 +37,7 @@ export async function recover(changelog: Changelog, output: Output | undefined, 
   const { lastIndex, name } = changelog.log
   if (lastIndex === 0) {
     if (sequence !== FIRST_MARK.sequence) throw mismatch(name, output, FIRST_MARK)
-    return { state: new Layer(), mark: FIRST_MARK, loggedSize: 0, uncommittedKeys: [], isConfirmed: false }
+    return { state: new State(), mark: FIRST_MARK, loggedSize: 0, undo: [], isConfirmed: false }
   }
 
   const marks = await lastTwoMarks(changelog, skipGaps)
@@ -69,8 +71,8 @@ async function mayUndo({ batch }: Mark, output: Output | undefined): Promise<boo
 async function readState({ wal }: Changelog, { index, mark }: StoredMark, skipGaps: boolean) {
   if (mark.from < wal.firstIndex && !skipGaps) throw lostHead(wal.directory, mark.from, wal.firstIndex)
 
-  const state = new Layer()
-  const uncommitted = new Layer(state)
+  const state = new State()
+  const uncommittedKeys = new SortedMap<true>()
   let loggedSize = 0
   let foreignEntries = 0
   for await (const entry of wal.replay({ from: Math.max(mark.from, wal.firstIndex), skipGaps })) {
@@ -78,22 +80,28 @@ async function readState({ wal }: Changelog, { index, mark }: StoredMark, skipGa
     if (record === undefined) {
       foreignEntries++
     } else if (isMark(record)) {
-      loggedSize += MARK_SIZE
+      loggedSize += sizeOfMark(record)
     } else {
-      const layer = entry.index < index ? state : uncommitted
       for (const change of record.changes) {
-        const item = itemOf(change)
-        layer.put(change[0], item)
-        loggedSize += item.size
+        const [key, item] = [change[0], itemOf(change)]
+        loggedSize += sizeOf(key, item)
+        if (entry.index < index) state.put(key, item)
+        else if (!isSameItem(item, state.get(key))) uncommittedKeys.put(key, true)
       }
     }
   }
   if (foreignEntries > 0)
     internalsOf(wal)!.logger?.warn({ log: wal.directory, foreignEntries }, 'ignored foreign entries in a changelog')
 
-  // The parts of an interrupted rewrite or undo change nothing. Undoing them would grow the log with every crash.
-  const isChanged = (key: string) => JSON.stringify(uncommitted.get(key)) !== JSON.stringify(state.get(key))
-  return { state, loggedSize, uncommittedKeys: [...uncommitted.items.keys()].filter(isChanged) }
+  return { state, loggedSize, undo: Array.from(uncommittedKeys, ([key]): KeyedItem => [key, state.get(key)]) }
+}
+
+/**
+ * The parts of an interrupted rewrite or undo change nothing. Keeping them would take the memory of a second state, and
+ * undoing them would grow the log with every crash.
+ */
+function isSameItem(a: Item | undefined, b: Item | undefined): boolean {
+  return a?.size === b?.size && JSON.stringify(a?.value) === JSON.stringify(b?.value)
 }
 
 /** The advice deletes no entry, because the output may belong to another store. */

@@ -17,6 +17,10 @@ export class StoreLog {
     this.log = internalsOf(wal)!.log as LogBackend<unknown>
   }
 
+  get isOpen(): boolean {
+    return this.log.status === 'open' || this.log.status === 'paused'
+  }
+
   /** Set while the log is full. */
   get spaceError(): WalError | undefined {
     if (this.log.status !== 'paused') return undefined
@@ -49,7 +53,7 @@ export class StoreLog {
     return this.log.writableNeedDrain || this.log.status === 'paused'
   }
 
-  protected async wait(operation: Promise<void>): Promise<void> {
+  async wait(operation: Promise<void>): Promise<void> {
     const { promise, resolve, reject } = deferred<void>()
     operation.then(resolve, reject)
     this.#waits.add(reject)

@@ -1,6 +1,7 @@
 import { logClosed, reasonOf, WalError } from '../core/errors.js'
-import { type AttachedStateStore, attachedStateStores, internalsOf } from '../core/internals.js'
+import { type AttachedStateStore, attachedStateStores, type ChangelogInfo, internalsOf } from '../core/internals.js'
 import type { HealthReport, ReadableWal } from '../core/types.js'
+import { show } from '../core/validate.js'
 import { health } from '../telemetry/health.js'
 import { onAbort } from '../util/abort.js'
 import { deferred } from '../util/waiters.js'
@@ -10,9 +11,16 @@ import type { StoreLog } from './store-log.js'
 
 /** Claims the logs of a store and watches them. It knows whether the store has failed, and reports that to health(). */
 export class Supervisor implements AttachedStateStore {
+  /** See `ChangelogInfo`. */
+  compactedAt: number | undefined
   readonly #changelog: Changelog
   readonly #logs: readonly StoreLog[]
-  readonly #inputs = new Set<ReadableWal<unknown>>()
+  /** By the name that reads them. */
+  readonly #inputs = new Map<string, ReadableWal<unknown>>()
+  /** By name, the calls of process() that were refused, and the log whose health reports each. */
+  readonly #refusals = new Map<string, { readonly wal: ReadableWal<unknown>; readonly error: unknown }>()
+  /** The logs whose health depends on the store. */
+  readonly #attached = new Set<ReadableWal<unknown>>()
   readonly #cleanups: (() => void)[] = []
   readonly #fullListeners = new Set<(error: WalError) => void>()
   readonly #failed = new AbortController()
@@ -29,7 +37,7 @@ export class Supervisor implements AttachedStateStore {
       for (const listener of this.#fullListeners) listener(error)
     }
     for (const { wal, log } of this.#logs) {
-      attachedStateStores(wal).add(this)
+      this.#attach(wal)
       wal.on('pause', onPause)
       this.#cleanups.push(() => wal.off('pause', onPause))
       // Another process can now take the log over, so even reads would be stale.
@@ -43,6 +51,11 @@ export class Supervisor implements AttachedStateStore {
     return this.#logs.some(({ wal }) => wal.directory === other.directory && idOf(wal) === idOf(other))
   }
 
+  describeChangelog(wal: object): ChangelogInfo | undefined {
+    if (wal !== this.#changelog.wal) return undefined
+    return { hasOutput: this.#logs.length > 1, compactedAt: this.compactedAt }
+  }
+
   /** A store serves from the end of its recovery until close() is called. */
   setServing(isServing: boolean): void {
     this.#isServing = isServing
@@ -52,7 +65,7 @@ export class Supervisor implements AttachedStateStore {
   /** Lets another store use the logs. */
   release(): void {
     for (const cleanup of this.#cleanups) cleanup()
-    for (const wal of this.#attachedLogs) attachedStateStores(wal).delete(this)
+    for (const wal of this.#attached) attachedStateStores(wal).delete(this)
   }
 
   // ---- space
@@ -108,7 +121,7 @@ export class Supervisor implements AttachedStateStore {
     for (const log of this.#logs) log.interrupt(error)
 
     // A log reports its own failure, and closing one is no fault.
-    const hasLogEnded = this.#logs.some(({ log }) => log.status !== 'open' && log.status !== 'paused')
+    const hasLogEnded = this.#logs.some(({ isOpen }) => !isOpen)
     const { wal } = this.#changelog
     if (this.#isServing && !hasLogEnded)
       internalsOf(wal)!.logger?.error({ log: wal.directory, error }, 'state store failed')
@@ -117,31 +130,50 @@ export class Supervisor implements AttachedStateStore {
 
   // ---- health
 
-  /** Makes the health of the store and that of an input depend on each other, until one of them is closed. */
-  attachInput(input: ReadableWal<unknown>): void {
-    for (const known of this.#inputs) if (known.status === 'closed') this.#inputs.delete(known)
-    this.#inputs.add(input)
-    attachedStateStores(input).add(this)
+  /** The inputs that are still open, by the name that reads them. */
+  get inputs(): ReadonlyMap<string, ReadableWal<unknown>> {
+    return new Map([...this.#inputs].filter(([, { status }]) => status !== 'closed'))
   }
 
-  problems(): string[] {
-    if (this.failure === undefined) return []
-    const reason = reasonOf(this.failure.error)
-    return [`The state store in ${this.#changelog.log.name} has failed, and must be closed and reopened: ${reason}.`]
+  attachInput(name: string, input: ReadableWal<unknown>): void {
+    this.#refusals.delete(name)
+    this.#attach(input)
+    this.#inputs.set(name, input)
+  }
+
+  /** Fails health() until process() starts with that name. `input` is undefined if the caller has passed no log. */
+  recordRefusal(name: string, input: ReadableWal<unknown> | undefined, error: unknown): void {
+    const wal = input === undefined || input.status === 'closed' ? this.#changelog.wal : input
+    this.#refusals.set(name, { wal, error })
+    this.#attach(wal)
+  }
+
+  /** Makes the health of the store and that of a log depend on each other, until one of them is closed. */
+  #attach(wal: ReadableWal<unknown>): void {
+    for (const [name, { status }] of this.#inputs) if (status === 'closed') this.#inputs.delete(name)
+    for (const known of this.#attached)
+      if (known.status === 'closed' && !this.writesTo(known)) this.#attached.delete(known)
+    this.#attached.add(wal)
+    attachedStateStores(wal).add(this)
+  }
+
+  problems(wal: object): string[] {
+    const store = `The state store in ${this.#changelog.log.name}`
+    if (this.failure !== undefined)
+      return [`${store} has failed, and must be closed and reopened: ${reasonOf(this.failure.error)}.`]
+    return [...this.#refusals]
+      .filter(([, refusal]) => refusal.wal === wal)
+      .map(([name, { error }]) => `${store} has refused to process ${show(name)}: ${reasonOf(error)}.`)
   }
 
   health(): HealthReport {
     if (!this.#isServing) return { ok: false, status: 'closed', reasons: ['The state store is closed.'] }
-    if (this.failure !== undefined) return { ok: false, status: 'failed', reasons: this.problems() }
+    if (this.failure !== undefined) return { ok: false, status: 'failed', reasons: this.problems(this.#changelog.wal) }
 
-    const reasons = this.#attachedLogs
+    const reasons = [...this.#attached]
       .filter(({ status }) => status !== 'closed')
       .flatMap(wal => health(wal).reasons.map(reason => `${wal.directory}: ${reason}`))
     return { ok: reasons.length === 0, status: this.#isFull ? 'paused' : 'open', reasons }
-  }
-
-  get #attachedLogs(): ReadableWal<unknown>[] {
-    return [...this.#logs.map(({ wal }) => wal), ...this.#inputs]
   }
 }
 

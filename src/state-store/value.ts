@@ -5,7 +5,7 @@ import { isPlainObject } from '../util/plain-object.js'
 
 /** What a key is set to. */
 export interface Item {
-  /** Frozen. Undefined if the key is deleted. */
+  /** Frozen. */
   readonly value: unknown
   /** Estimates the length of the key and the value as JSON. In bytes, they take at most six times as much. */
   readonly size: number
@@ -15,6 +15,16 @@ export interface Item {
 const SCALAR_SIZE = 8
 /** Two quotes or brackets, and a separator. */
 const PUNCTUATION_SIZE = 3
+
+/** A WeakMap slows down sharply at about two million keys. */
+const MAX_REUSED = 500_000
+
+/**
+ * The objects that have been part of more than one value, such as the items of a list that grows. Each was valid at
+ * `depth`, and is frozen. Most objects are set only once, and would only waste memory here.
+ */
+let reused = new WeakMap<object, { readonly size: number; readonly depth: number }>()
+let reusedCount = 0
 
 /** Thrown from within a value. The path is added on the way out, so that a valid value costs no string. */
 class NotJson extends Error {
@@ -35,8 +45,9 @@ export function toItem(key: string, value: unknown): Item {
   }
 }
 
-export function deletionOf(key: string): Item {
-  return { value: undefined, size: key.length + PUNCTUATION_SIZE }
+/** The size of setting a key to `item`, or of deleting it. */
+export function sizeOf(key: string, item: Item | undefined): number {
+  return item?.size ?? key.length + PUNCTUATION_SIZE
 }
 
 /** Returns the size. */
@@ -45,10 +56,18 @@ function freeze(value: unknown, depth: number): number {
   if (Number.isFinite(value) || typeof value === 'boolean' || value === null) return SCALAR_SIZE
   if (typeof value !== 'object') throw new NotJson(`is ${show(value)}`)
   if (depth === MAX_DEPTH) throw new NotJson(`is circular, or more than ${MAX_DEPTH} levels deep`)
+  const known = reused.get(value)
+  if (known !== undefined && depth <= known.depth) return known.size
 
-  const size = Array.isArray(value) ? freezeElements(value, depth) : freezeProperties(value, depth)
-  Object.freeze(value)
-  return size + PUNCTUATION_SIZE
+  const size = PUNCTUATION_SIZE + (Array.isArray(value) ? freezeElements(value, depth) : freezeProperties(value, depth))
+  if (Object.isFrozen(value)) remember(value, size, depth)
+  else Object.freeze(value)
+  return size
+}
+
+function remember(value: object, size: number, depth: number): void {
+  if (++reusedCount % MAX_REUSED === 0) reused = new WeakMap()
+  reused.set(value, { size, depth })
 }
 
 function freezeElements(array: unknown[], depth: number): number {

@@ -1,5 +1,6 @@
 import { onTestFinished } from 'vitest'
 import {
+  type Encoding,
   type Entry,
   json,
   openStateStore,
@@ -25,7 +26,7 @@ export function closeAfterTest<C extends { close(): Promise<void> }>(closable: C
   return closable
 }
 
-export async function memoryLog(options?: MemoryWalOptions) {
+export async function memoryLog(options?: MemoryWalOptions & { encoding?: Encoding<unknown> }) {
   return closeAfterTest(await openMemoryWal({ ...defaults(), ...options }))
 }
 
@@ -64,6 +65,18 @@ export function increment(tx: StateTransaction): void {
 export function issueNumber(tx: StateTransaction): void {
   increment(tx)
   tx.emit(tx.get('n'))
+}
+
+/** Stands for synchronous work. */
+export function block(ms: number): void {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms)
+}
+
+export const SMALL_BATCHES = { maxEntryBytes: 2 ** 16, maxBatchBytes: 2 ** 16 }
+
+/** emit() does not count headers, so an output with `SMALL_BATCHES` refuses these results only at the commit. */
+export function emitTooMuch(tx: StateTransaction): void {
+  for (const _ of upTo(20)) tx.emit(0, { headers: { padding: 'x'.repeat(4000) } })
 }
 
 export const count: Step = (_entry, tx) => issueNumber(tx)

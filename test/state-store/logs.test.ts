@@ -1,7 +1,9 @@
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { repairWal, trimWal } from '../../src/admin/index.js'
+import type { LogBackend } from '../../src/core/backend.js'
+import { internalsOf } from '../../src/core/internals.js'
 import {
   bytes,
   type Encoding,
@@ -18,7 +20,9 @@ import { deferred } from '../../src/util/waiters.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { until, walError } from '../helpers/waiting.js'
 import {
+  catchUp,
   closeAfterTest,
+  count,
   dataOf,
   increment,
   issueNumber,
@@ -233,7 +237,27 @@ describe('the changelog', () => {
     await backup
     expect((await storeOn(await logAt(fileSystem, '/copy'))).keys()).toHaveLength(10)
     await storeOn(changelog)
-    expect(changelog.firstIndex).toBeGreaterThan(1)
+    await until(() => changelog.firstIndex > 1)
+  })
+
+  it('holds up no open and no transaction while its checkpoints do not answer', async () => {
+    const changelog = await memoryLog()
+    const log = internalsOf(changelog)!.log as LogBackend<unknown>
+    const answer = deferred<undefined>()
+    vi.spyOn(log, 'lowestHold').mockReturnValue(answer.promise)
+    const store = await storeOn(changelog)
+    for (const _ of upTo(30)) await store.update(tx => tx.set('key', 'x'.repeat(100_000)))
+    expect(changelog.firstIndex).toBe(1)
+    answer.resolve(undefined)
+    await until(() => changelog.firstIndex > 1)
+  })
+
+  it('counts the positions in its marks toward a rewrite', async () => {
+    const { store, changelog, input } = await setUp()
+    for (const n of upTo(60)) await catchUp(store, input, count, { name: `${n}`.padEnd(100, '-'), from: 1 })
+    for (const _ of upTo(200)) await store.update(increment)
+    await store.close()
+    expect(JSON.stringify(await dataOf(changelog)).length).toBeLessThan(1_200_000)
   })
 
   it('keeps old values until a holder has passed a whole rewrite, which compact() reports', async () => {

@@ -10,7 +10,7 @@ import { exportTo } from '../../src/telemetry/prometheus.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { walError } from '../helpers/waiting.js'
-import { catchUp, increment, type Log, logAt, memoryLog, setUp, storeOn } from './helpers.js'
+import { catchUp, count, increment, type Log, logAt, memoryLog, setUp, storeOn } from './helpers.js'
 
 function metricsOf(log: Log): Promise<string> {
   const registry = new promClient.Registry()
@@ -58,9 +58,40 @@ it('logs the failure of a store, and fails the health of all its logs until it i
 it('reports no lag for the checkpoint that holds the changelog', async () => {
   const fileSystem = new SimulatedFileSystem()
   const changelog = await logAt(fileSystem, '/state')
-  await (await storeOn(changelog)).update(increment)
+  const store = await storeOn(changelog)
+  await store.update(increment)
+  await store.close()
   const consumers = [{ name: 'walrus-state', state: 'idle', lagEntries: 0 }]
   expect(changelog.consumers()).toMatchObject(consumers)
   expect(await inspectWal('/state', { fileSystem })).toMatchObject({ consumers })
   expect(await metricsOf(changelog)).toMatch(/^walrus_consumer_lag_entries\{.*\} 0$/m)
+})
+
+it('fails health() after a refused process(), until that name starts', async () => {
+  const { store, input } = await setUp(3)
+  await input.truncateBefore(2)
+  await walError(catchUp(store, input), 'WAL_TRUNCATED')
+  await catchUp(store, await memoryLog(), count, { name: 'other' })
+  for (const each of [store, input]) expect(health(each).reasons).toEqual([expect.stringContaining('refused')])
+  await catchUp(store, input, count, { from: 2 })
+  expect([health(store).ok, health(input).ok]).toEqual([true, true])
+})
+
+it('expects store.compact() once onDelete has run, also after a restart', async () => {
+  const { store, input, changelog, output } = await setUp(1)
+  const compactedAt = async () =>
+    /^walrus_compaction_timestamp_seconds\{.*\} (.+)$/m.exec(await metricsOf(changelog))?.[1]
+  const options = { onDelete: () => undefined }
+  await catchUp(store, input, count, options)
+  expect(await compactedAt()).toBeUndefined()
+  await input.deleteKey('k', 0)
+  await catchUp(store, input, count, options)
+  expect([await compactedAt(), health(store).ok]).toEqual(['0', true])
+
+  await store.close()
+  const reopened = await storeOn(changelog, output)
+  await changelog.compact()
+  expect(await compactedAt()).toBe('0')
+  await reopened.compact()
+  expect(Number(await compactedAt())).toBeGreaterThan(0)
 })

@@ -3,7 +3,7 @@ import { openStateStore, type StateStore, type WalOptions } from '../../src/inde
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { walError } from '../helpers/waiting.js'
-import { catchUp, dataOf, increment, type Log, logAt, type Step, upTo } from './helpers.js'
+import { catchUp, dataOf, emitTooMuch, increment, type Log, logAt, SMALL_BATCHES, type Step, upTo } from './helpers.js'
 
 /** Takes several parts, and depends on the time at which it runs. Every third entry has no result. */
 const step: Step = ({ index }, tx) => {
@@ -16,7 +16,7 @@ const step: Step = ({ index }, tx) => {
 }
 
 async function openLogs(disk: SimulatedFileSystem, sync: WalOptions['sync']) {
-  const open = (path: string) => logAt(disk, path, { sync, maxEntryBytes: 2 ** 16, segmentMaxBytes: 2 ** 14 })
+  const open = (path: string) => logAt(disk, path, { sync, ...SMALL_BATCHES, segmentMaxBytes: 2 ** 14 })
   return { input: await open('/in'), changelog: await open('/state'), output: await open('/out') }
 }
 
@@ -64,9 +64,9 @@ it.each(IS_SOAK ? (['never', 'always'] as const) : (['never'] as const))(
         if (index !== 2) continue
         const refused = store.update(tx => {
           tx.set('part/refused', 0)
-          tx.emit(0, { key: 'absent', expectedVersion: 1 })
+          emitTooMuch(tx)
         })
-        await walError(refused, 'WAL_WRONG_EXPECTED_VERSION')
+        await walError(refused, 'WAL_BATCH_TOO_LARGE')
         await store.compact()
       }
       await Promise.all([store.close(), running])

@@ -35,9 +35,10 @@ describe.each<WalOptions['sync']>(['always', 'never', { intervalMs: 1 }])('an ou
     disk.onOperation = crash
     output.on('commit', crash)
     for (const _ of upTo(3)) await store.update(issueNumber)
+    await until(() => crashes.at(-1)!.shown === 3)
     disk.onOperation = undefined
+    output.off('commit', crash)
 
-    expect(crashes.at(-1)!.shown).toBe(3)
     for (const { image, shown } of crashes)
       expect((await start(image)).store.get('n') ?? 0).toBeGreaterThanOrEqual(shown)
   })

@@ -1,9 +1,10 @@
 import { once } from 'node:events'
 import { runInNewContext } from 'node:vm'
+import { fromEvent } from 'rxjs'
 import { describe, expect, it, vi } from 'vitest'
-import type { StateStore } from '../../src/index.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
 import { turns, until, walError } from '../helpers/waiting.js'
-import { dataOf, increment, issueNumber, memoryLog, setUp, stateOf, storeOn, upTo } from './helpers.js'
+import { block, dataOf, increment, issueNumber, memoryLog, setUp, stateOf, storeOn, upTo } from './helpers.js'
 
 describe('update()', () => {
   it('shares one commit among concurrent calls, without those that throw', async () => {
@@ -42,6 +43,21 @@ describe('update()', () => {
     await Promise.all([increment, soldOut].map(change => walError(store.update(change), 'WAL_FAILED')))
   })
 
+  it('gives the event loop a turn between slow functions, which still share a commit', async () => {
+    const { store, changelog } = await setUp()
+    const { commits } = changelog.stats()
+    let hasTurned = false
+    const slow = () =>
+      store.update(tx => {
+        setImmediate(() => (hasTurned = true))
+        block(60)
+        increment(tx)
+        return hasTurned
+      })
+    expect(await Promise.all([slow(), slow()])).toEqual([false, true])
+    expect(changelog.stats().commits).toBe(commits + 1)
+  })
+
   it('refuses an async function or a generator without calling it', async () => {
     const { store } = await setUp()
     const body = vi.fn()
@@ -73,7 +89,7 @@ describe('update()', () => {
       expect(() => method('key')).toThrow(expect.objectContaining({ code: 'WAL_TRANSACTION_CLOSED' }))
   })
 
-  it.each<keyof StateStore>(['get', 'has', 'keys', 'entries', 'update', 'process', 'compact', 'close'])(
+  it.each(['get', 'has', 'keys', 'entries', 'update', 'process', 'compact', 'backup', 'close'] as const)(
     'fails if its function calls store.%s(), even if it catches the error',
     async method => {
       const { store } = await setUp()
@@ -85,6 +101,49 @@ describe('update()', () => {
       expect(store.keys()).toEqual([])
     },
   )
+})
+
+describe("the event 'change'", () => {
+  it('names the keys that a commit has changed, once get() shows them', async () => {
+    const { store } = await setUp()
+    const seen: unknown[] = []
+    fromEvent<string[]>(store, 'change').subscribe(keys => seen.push(keys.toSorted().map(key => [key, store.get(key)])))
+    await Promise.allSettled([
+      store.update(tx => upTo(2).map(n => tx.set(`k${n}`, n))),
+      store.update(tx => {
+        tx.delete('k1')
+        issueNumber(tx)
+      }),
+      store.update(tx => {
+        tx.set('failed', 0)
+        throw new Error('refused')
+      }),
+      store.update(tx => {
+        tx.set('brief', 0)
+        for (const key of ['brief', 'absent']) tx.delete(key)
+      }),
+    ])
+    expect(seen).toEqual([
+      [
+        ['k1', 1],
+        ['k2', 2],
+      ],
+      [
+        ['k1', undefined],
+        ['n', 1],
+      ],
+    ])
+  })
+
+  it('logs the error of a listener, and goes on', async () => {
+    const { logger, lines } = fakeLogger()
+    const store = await storeOn(await memoryLog({ logger }))
+    const later = vi.fn()
+    store.on('change', () => expect.unreachable()).on('change', later)
+    for (const _ of upTo(2)) await store.update(increment)
+    expect([store.get('n'), later.mock.calls.length]).toEqual([2, 2])
+    expect(lines.filter(({ level }) => level === 'error')).toHaveLength(2)
+  })
 })
 
 describe('values', () => {
@@ -115,7 +174,7 @@ describe('values', () => {
 
   it('keeps unusual keys and values, frozen before and after a restart', async () => {
     const { store, changelog } = await setUp()
-    const text = '{"":null,"__proto__":{"__proto__":1},"\\ud800":"\\udc00\\u0000","no":false,"deep":[{"list":[]}]}'
+    const text = '{"":null,"__proto__":{"__proto__":1},"deep":[{"list":[]}],"no":false,"\\ud800":"\\udc00\\u0000"}'
     const fromOtherRealm: object = runInNewContext('JSON.parse(text)', { text })
     await store.update(tx => Object.entries(fromOtherRealm).map(([key, value]) => tx.set(key, value)))
     expect(Object.isFrozen(store.get('deep')[0].list)).toBe(true)
@@ -124,6 +183,32 @@ describe('values', () => {
     const reopened = await storeOn(changelog)
     expect(JSON.stringify(stateOf(reopened))).toBe(text)
     expect([reopened.has(''), Object.isFrozen(reopened.get('deep')[0].list)]).toEqual([true, true])
+  })
+
+  it('does not check the items of a growing list again, but counts their depth', async () => {
+    const store = await storeOn(await memoryLog())
+    const ownKeys = vi.fn(Reflect.ownKeys)
+    await store.update(tx => {
+      tx.set('list', [new Proxy({}, { ownKeys })])
+      tx.set('list', [...tx.get('list'), 0])
+      ownKeys.mockClear()
+      for (const n of upTo(10)) tx.set('list', [...tx.get('list'), n])
+      expect(ownKeys).not.toHaveBeenCalled()
+    })
+
+    const wrap = () => store.update(tx => tx.set('list', [tx.get('list')]))
+    await Promise.all(upTo(254).map(wrap))
+    await walError(wrap(), 'WAL_INVALID_ENTRY')
+  })
+
+  it('checks a value that the caller has frozen only at its top', async () => {
+    const store = await storeOn(await memoryLog())
+    const value = Object.freeze({ at: [new Date()] })
+    for (const _ of upTo(2))
+      await walError(
+        store.update(tx => tx.set('key', value)),
+        'WAL_INVALID_ENTRY',
+      )
   })
 
   it('limits each value by maxEntryBytes, but not a commit, however its text is escaped', async () => {

@@ -1,12 +1,12 @@
 import { isUtf8 } from 'node:buffer'
 import { type Decoder, jsonOutputOf } from '../../codec/encodings/encoding.js'
 import { isPlainJson } from '../../codec/encodings/plain-json.js'
-import type { Encoding, RunOptions } from '../../core/types.js'
+import type { ConsumerChunk, Encoding, RunOptions } from '../../core/types.js'
 
 /** A property of the options of run(). The symbol is registered, because the log may come from another copy of the package. */
 export const RUN_HOOKS: unique symbol = Symbol.for('walrus-wal.runHooks')
 
-/** What `forwardToHttp()` tells a run beyond its public options. */
+/** What `forwardToHttp()` and a state store tell a run beyond its public options. */
 export interface RunHooks {
   /** For how many milliseconds the error of a call forbids every other call of the run, if it does. */
   readonly pauseAfter?: ((error: unknown) => number | undefined) | undefined
@@ -19,6 +19,15 @@ export interface RunHooks {
   readonly beforeCheckpoint?: (() => Promise<void>) | undefined
   /** Limits the entries of the first call. The limit then grows as it does after a split. */
   readonly firstChunkSize?: number | undefined
+  /** Set if the handler takes a `StoredChunk`, also an empty one. It decodes and filters the entries itself. */
+  readonly takesStored?: boolean | undefined
+}
+
+export interface StoredChunk extends ConsumerChunk<Buffer> {
+  /** With `wholeBatches`, the last index of each batch. It can also list batches before and after this chunk. */
+  readonly batchEnds: readonly number[] | undefined
+  /** Says that this call processes only the entries up to `index`. The next call gets the rest. */
+  stopAfter(index: number): void
 }
 
 export function hooksOf<T>(options: RunOptions<T>): RunHooks {

@@ -1,8 +1,9 @@
 import { positionAt } from '../../core/position.js'
+import type { Entry } from '../../core/types.js'
 import { Attempts } from './attempts.js'
 import { ChunkLimit } from './chunk-limit.js'
 import type { CallResult } from './handler-caller.js'
-import { hooksOf } from './run-hooks.js'
+import { hooksOf, type StoredChunk } from './run-hooks.js'
 import type { Part, RunScope } from './run-scope.js'
 import { type ChunkContext, countUnits, unitsOf } from './whole-batches.js'
 
@@ -15,12 +16,14 @@ export class SequentialDelivery<T> {
   readonly #limit: ChunkLimit
   /** Whether the handler is also called for a range in which every entry was filtered out. */
   readonly #deliversEmpty: boolean
+  readonly #takesStored: boolean
   readonly #onCall: () => void
 
   constructor(scope: RunScope<T>, { deliversEmpty, onCall }: { deliversEmpty: boolean; onCall: () => void }) {
     this.#scope = scope
     this.#limit = new ChunkLimit(hooksOf(scope.options).firstChunkSize)
-    this.#deliversEmpty = deliversEmpty
+    this.#takesStored = hooksOf(scope.options).takesStored ?? false
+    this.#deliversEmpty = deliversEmpty || this.#takesStored
     this.#onCall = onCall
   }
 
@@ -46,7 +49,8 @@ export class SequentialDelivery<T> {
         continue
       }
 
-      const work = { part, context, call: () => this.#call(part, context), retry: state.delivery.sequential }
+      const call = () => this.#call(part, context, index => parts.push(...takeAfter(part, index)))
+      const work = { part, context, call, retry: state.delivery.sequential }
       const outcome = await new Attempts(this.#scope, work).untilSettled()
       if (outcome === 'abandoned') return false
 
@@ -64,15 +68,26 @@ export class SequentialDelivery<T> {
   }
 
   /** Decoding can throw here too, because a validator or an upcaster need not give the same answer twice. */
-  #call(part: Part<T>, context: ChunkContext): Promise<CallResult> {
+  #call(part: Part<T>, context: ChunkContext, stopAfter: StoredChunk['stopAfter']): Promise<CallResult> {
     const { caller, decode } = this.#scope
     const { stored, firstIndex, lastIndex } = part
-    const entries = part.entries ?? stored.map(entry => decode(entry))
+    const entries = this.#takesStored
+      ? (Object.assign(stored.slice(), { batchEnds: context.batchEnds, stopAfter }) as Entry<unknown>[] as Entry<T>[])
+      : (part.entries ?? stored.map(entry => decode(entry)))
     part.entries = undefined
 
     this.#onCall()
     return caller.call({ entries, firstIndex, lastIndex, resumeAt: positionAt(lastIndex, context.epochs) }, context)
   }
+}
+
+/** Ends a part at `index`, and returns the rest of it, if there is any. */
+function takeAfter<T>(part: Part<T>, index: number): Part<T>[] {
+  const { stored, lastIndex } = part
+  if (index === lastIndex) return []
+  part.stored = stored.filter(entry => entry.index <= index)
+  part.lastIndex = index
+  return [{ stored: stored.slice(part.stored.length), firstIndex: index + 1, lastIndex }]
 }
 
 /** Returns the first `count` units of a part, and the rest. The part must have more than `count`. */

@@ -1,0 +1,141 @@
+import { createDecoder, type Decoder } from '../codec/encodings/encoding.js'
+import { TextRun } from '../codec/encodings/text-run.js'
+import type { StoredChunk } from '../consumers/delivery/run-hooks.js'
+import { decodeWith } from '../consumers/run.js'
+import { isDeletion } from '../core/deletions.js'
+import { copyEntry, metadataOf } from '../core/entry.js'
+import type { WalError } from '../core/errors.js'
+import type { WalInternals } from '../core/internals.js'
+import { OnDeleteRule } from '../core/on-delete.js'
+import type { Encoding, Entry, FailedEntry } from '../core/types.js'
+import { wrongType } from '../core/validate.js'
+import { bisect } from '../util/arrays.js'
+import { discardIfPromise } from '../util/promises.js'
+import { failedAt } from './input-errors.js'
+import { TimeSlice } from './time-slice.js'
+import type { Transaction } from './transaction.js'
+import type { ProcessOptions, StateTransaction } from './types.js'
+
+export type Step<T> = (entry: Entry<T>, tx: StateTransaction) => unknown
+
+interface StepsConfig<T> {
+  readonly name: string
+  readonly step: Step<T>
+  readonly options: Pick<ProcessOptions<T>, 'filter' | 'filterMetadata' | 'onDelete' | 'onError'>
+}
+
+/** How far a transaction has come. */
+export interface Progress {
+  readonly lastIndex: number
+  /** The entry that has emitted the last result. */
+  readonly emitter: Entry<Buffer> | undefined
+}
+
+/**
+ * Calls the application's functions for the entries of an input. Decoding and filtering happen here too, inside the
+ * transaction. They then count toward its time, `onError` gets their errors, and a filter cannot read the store.
+ */
+export class Steps<T> {
+  readonly #config: StepsConfig<T>
+  readonly #decoder: Decoder<T> | undefined
+  readonly #deletions: OnDeleteRule<T>
+  /** By index, the entries whose result the output has refused at the commit. They fail when they run again. */
+  readonly #refused = new Map<number, unknown>()
+
+  constructor(input: WalInternals, config: StepsConfig<T>) {
+    const problem = `'${config.name}' of a state store has no onDelete, so the state and the results of a deleted key remain. Pass onDelete(key, tx) to process()`
+    this.#config = config
+    this.#decoder = createDecoder(input.log.encoding as Encoding<never, T>)
+    this.#deletions = new OnDeleteRule(input, config.options, problem)
+  }
+
+  /** Runs the first batches of the chunk, until the time slice is over. */
+  run(chunk: StoredChunk, transaction: Transaction): Progress {
+    const texts = this.#decoder?.fromText && new TextRun(chunk)
+    for (const index of this.#refused.keys()) if (index < chunk.firstIndex) this.#refused.delete(index)
+    const slice = new TimeSlice()
+    let emitter: Entry<Buffer> | undefined
+    for (let i = 0; i < chunk.length; i++) {
+      const stored = chunk[i]!
+      if (i > 0 && slice.isOver && startsBatch(chunk, i)) return { lastIndex: stored.index - 1, emitter }
+
+      const resultsBefore = transaction.results.length
+      try {
+        this.#runEntry(stored, texts?.at(i), transaction)
+      } catch (cause) {
+        throw failedAt(stored, cause)
+      }
+      if (transaction.results.length > resultsBefore) emitter = stored
+    }
+    return { lastIndex: chunk.lastIndex, emitter }
+  }
+
+  /** Takes the error with which the output has refused a transaction. Returns whether a second run finds its entry. */
+  traceRefusal(error: WalError, { index }: Entry<Buffer>): boolean {
+    // Other code has appended to the key since emit() checked it.
+    if (error.code === 'WAL_WRONG_EXPECTED_VERSION') return true
+    // Only the last result can grow after emit(), because it also stores the store's sequence.
+    if (error.code !== 'WAL_ENTRY_TOO_LARGE' || this.#refused.has(index)) return false
+    this.#refused.set(index, error)
+    return true
+  }
+
+  #runEntry(stored: Entry<Buffer>, text: string | undefined, transaction: Transaction): void {
+    const { onDelete, onError } = this.#config.options
+    // onError does not replace onDelete. Otherwise an erasure would be skipped.
+    if (this.#deletions.callsOnDelete(stored)) {
+      transaction.erases = true
+      checkReturned(onDelete!(stored.key!, transaction.tx), transaction)
+      if (isDeletion(stored)) return
+    }
+    if (onError === undefined) {
+      checkReturned(this.#callStep(stored, text, transaction), transaction)
+      return
+    }
+
+    transaction.setSavepoint()
+    let returned: unknown
+    try {
+      returned = this.#callStep(stored, text, transaction)
+      if (!discardIfPromise(returned)) transaction.assertNotFailed()
+    } catch (thrown) {
+      const { failure } = transaction
+      // A full batch is not the fault of one entry. The run halves the transaction.
+      if ((failure?.error as WalError | undefined)?.code === 'WAL_BATCH_TOO_LARGE') throw failure!.error
+      transaction.rollBackToSavepoint()
+      returned = onError(failure === undefined ? thrown : failure.error, this.#failedEntry(stored), transaction.tx)
+    }
+    checkReturned(returned, transaction)
+  }
+
+  #callStep(stored: Entry<Buffer>, text: string | undefined, { tx }: Transaction): unknown {
+    const { step, options } = this.#config
+    const { filter, filterMetadata } = options
+    if (this.#refused.size > 0 && this.#refused.has(stored.index)) throw this.#refused.get(stored.index)
+    if (filterMetadata !== undefined && !filterMetadata(metadataOf(stored))) return undefined
+    const entry = decodeWith(this.#decoder, stored, text)
+    return filter === undefined || filter(entry) ? step(entry, tx) : undefined
+  }
+
+  /** Decodes again, because the step may have changed its copy. */
+  #failedEntry(stored: Entry<Buffer>): FailedEntry<T> {
+    try {
+      return decodeWith(this.#decoder, stored)
+    } catch {
+      return { ...copyEntry(stored), data: undefined, bytes: Buffer.from(stored.data) }
+    }
+  }
+}
+
+/** Whether a batch ends between the entry at offset `i` and the one before it. */
+function startsBatch(chunk: StoredChunk, i: number): boolean {
+  const { batchEnds } = chunk
+  if (batchEnds === undefined) return true
+  const previousEnd = batchEnds[bisect(0, batchEnds.length, at => batchEnds[at]! >= chunk[i - 1]!.index)]!
+  return previousEnd < chunk[i]!.index
+}
+
+function checkReturned(returned: unknown, transaction: Transaction): void {
+  if (Array.isArray(transaction.checkReturned(returned)))
+    throw wrongType('It returned an array, which would be ignored. Pass each result to tx.emit(), and return nothing')
+}
