@@ -1,4 +1,5 @@
 import { type ChildProcess, spawn } from 'node:child_process'
+import { once } from 'node:events'
 import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
@@ -13,14 +14,14 @@ const PORTS = ['4222', '4223', '4224', '6222', '6223', '6224', '8222', '8223', '
 /** The three servers of docs/cluster, on free ports and in a temporary directory. */
 export class NatsCluster {
   readonly names = NAMES
-  readonly #directory: string
+  readonly directory: string
   readonly #ports: ReadonlyMap<string, number>
   readonly #processes = new Map<string, ChildProcess>()
   readonly #connections: NatsConnection[] = []
   readonly networks: Networks | undefined
 
   private constructor(directory: string, ports: ReadonlyMap<string, number>, networks: Networks | undefined) {
-    this.#directory = directory
+    this.directory = directory
     this.#ports = ports
     this.networks = networks
   }
@@ -36,12 +37,12 @@ export class NatsCluster {
   }
 
   startNode(name: string, editConfig = (config: string) => config): void {
-    const path = join(this.#directory, `${name}.conf`)
+    const path = join(this.directory, `${name}.conf`)
     const config = editConfig(readFileSync(fromRoot(`docs/cluster/${name}.conf`), 'utf8'))
     writeFileSync(path, this.rewriteAddresses(config))
-    const log = join(this.#directory, `${name}.log`)
+    const log = join(this.directory, `${name}.log`)
     const [command, ...args] = [...(this.networks?.commandPrefix(name) ?? []), serverCommand(), '-c', path, '-l', log]
-    this.#processes.set(name, spawn(command!, args, { stdio: 'ignore', cwd: this.#directory }))
+    this.#processes.set(name, spawn(command!, args, { stdio: 'ignore', cwd: this.directory }))
   }
 
   /** Replaces the addresses of docs/cluster with those of this cluster. */
@@ -75,6 +76,12 @@ export class NatsCluster {
     this.#processes.get(name)?.kill(signal)
   }
 
+  async stop(name: string, signal: NodeJS.Signals): Promise<void> {
+    const server = this.#processes.get(name)!
+    server.kill(signal)
+    await once(server, 'exit')
+  }
+
   kill(name: string): Promise<void> {
     return killProcess(this.#processes.get(name))
   }
@@ -83,6 +90,6 @@ export class NatsCluster {
     await Promise.all(this.#connections.map(connection => connection.close()))
     for (const name of NAMES) await this.kill(name)
     this.networks?.remove()
-    rmSync(this.#directory, { recursive: true, force: true })
+    rmSync(this.directory, { recursive: true, force: true })
   }
 }
