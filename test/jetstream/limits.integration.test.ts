@@ -5,6 +5,7 @@ import { Kvm } from '@nats-io/kv'
 import type { NatsConnection } from '@nats-io/nats-core'
 import { describe, expect, it } from 'vitest'
 import type { Wal } from '../../src/core/types.js'
+import { appendLargest, deadLetterAll, expectLetterOf } from '../helpers/dead-letters.js'
 import { walError } from '../helpers/waiting.js'
 import { fill, range } from '../system/contract/fixture.js'
 import { Gate, intercept, STREAM_FULL, withoutAnnouncements } from './connections.js'
@@ -349,6 +350,15 @@ it('stores entries of almost max_payload alone and in a batch', async () => {
   const wal = await openWriter(nc, 'log')
   await Promise.all([wal.append(large), wal.appendBatch([large, 'a', large, large, 'b'])])
   expect(await storedData(nc, 'log')).toEqual([large, large, 'a', large, large, 'b'])
+})
+
+it.each(['4KB', '16KB'])('stores the dead letter of the largest entry under a max_payload of %s', async maxPayload => {
+  const { nc } = await startServer({ maxPayload })
+  const [wal, deadLetter] = [await openWriter(nc, 'log'), await openWriter(nc, 'dead')]
+  const index = await appendLargest(wal, { key: 'k' }, nc.info!.max_payload - 1000)
+  await deadLetterAll(wal, deadLetter)
+  await deadLetter.close()
+  expectLetterOf(await (await openWriter(nc, 'dead')).get(1), await wal.get(index))
 })
 
 it('splits a batch that fits max_payload but exceeds the message size of the file store', async () => {

@@ -3,19 +3,20 @@ import { isDeletion } from '../../core/deletions.js'
 import { withoutDepthLimit } from '../../core/depth.js'
 import { copyEntryOptions } from '../../core/entry.js'
 import { internalsOf } from '../../core/internals.js'
+import {
+  DELETION_HEADER,
+  LETTER_HEADERS,
+  letterHeaderBytes,
+  MAX_UNCOUNTED_BYTES,
+  SOURCE_LOG_HEADER,
+} from '../../core/letter-headers.js'
 import { entryIdAt } from '../../core/position.js'
 import type { DeadLetterLog, Entry, FailedEntry, RunOptions } from '../../core/types.js'
 import { invalidOption } from '../../core/validate.js'
 import { summarizeError } from '../checkpoints/checkpoint.js'
 import type { Deletions } from '../state/reader.js'
 import type { ConsumerState } from '../state/state.js'
-import {
-  canCopyBytes,
-  DELETION_HEADER,
-  LetterDeletions,
-  SOURCE_LOG_HEADER,
-  secureDeletion,
-} from './letter-deletions.js'
+import { canCopyBytes, LetterDeletions, secureDeletion } from './letter-deletions.js'
 
 interface DeadLettersConfig<T> {
   state: ConsumerState<T>
@@ -27,6 +28,8 @@ interface DeadLettersConfig<T> {
 interface Cause {
   readonly error: unknown
   readonly epochs: readonly LogEpoch[]
+  /** Set after the letter was too large with the whole message of the error. */
+  readonly isBrief?: true
 }
 
 /** How many of the leading entries store() has dealt with. They are either all stored, or all deleted. */
@@ -109,9 +112,11 @@ export class DeadLetters<T> {
     const { state, target, tryDecode } = this.#config
     if (typeof target !== 'function') {
       return this.#append(target, entries, cause).catch(error => {
+        if (error?.code !== 'WAL_BATCH_TOO_LARGE' && error?.code !== 'WAL_ENTRY_TOO_LARGE') throw error
         // A whole chunk can expire at once, and the other log may have smaller limits.
-        if (error?.code !== 'WAL_BATCH_TOO_LARGE' || entries.length === 1) throw error
-        return this.#store(entries.slice(0, entries.length >> 1), cause)
+        if (entries.length > 1) return this.#store(entries.slice(0, entries.length >> 1), cause)
+        if (cause.isBrief) throw error
+        return this.#store(entries, { ...cause, isBrief: true })
       })
     }
 
@@ -145,9 +150,8 @@ export class DeadLetters<T> {
     return entries.length
   }
 
-  #optionsFor(stored: Entry<Buffer>, { error, epochs }: Cause) {
-    const headers = {
-      ...stored.headers,
+  #optionsFor(stored: Entry<Buffer>, { error, epochs, isBrief }: Cause) {
+    const added = {
       'walrus-source-index': String(stored.index),
       'walrus-source-id': entryIdAt(stored.index, epochs),
       'walrus-consumer': this.#config.state.name,
@@ -155,6 +159,17 @@ export class DeadLetters<T> {
       ...(stored.key !== undefined && { [SOURCE_LOG_HEADER]: this.#config.state.history.logId }),
       ...(isDeletion(stored) && { [DELETION_HEADER]: 'true' }),
     }
+    const headers = isBrief ? briefHeaders(stored, added) : { ...stored.headers, ...added }
     return { ...copyEntryOptions(stored), headers }
   }
+}
+
+/** Adds only what does not count toward the size of the letter, which then fits wherever the entry does. */
+function briefHeaders({ headers = {} }: Entry<Buffer>, added: { 'walrus-error': string }): Record<string, string> {
+  const brief = { ...added }
+  while (letterHeaderBytes(brief) > MAX_UNCOUNTED_BYTES)
+    brief['walrus-error'] = brief['walrus-error'].slice(0, -10).toWellFormed()
+
+  const others = Object.entries(headers).filter(([name]) => !LETTER_HEADERS.includes(name))
+  return { ...Object.fromEntries(others), ...brief }
 }

@@ -3,16 +3,12 @@ import { findVersions, isDeletion } from '../../core/deletions.js'
 import { copyEntryOptions } from '../../core/entry.js'
 import { isErased } from '../../core/erased.js'
 import type { WalInternals } from '../../core/internals.js'
+import { DELETION_HEADER, SOURCE_LOG_HEADER } from '../../core/letter-headers.js'
 import { formatPosition, parseEntryId } from '../../core/position.js'
 import type { Encoding, Entry, EntryInput } from '../../core/types.js'
 import { withClosing } from '../../util/promises.js'
 import type { Deletions } from '../state/reader.js'
 import type { ConsumerState } from '../state/state.js'
-
-/** Marks the dead letter of a `deleteKey()` entry. It is never deleted, because the sink has yet to learn of it. */
-export const DELETION_HEADER = 'walrus-deletion'
-/** The id of the log, in a letter with a key. Several logs can share their dead letters, keys and consumer names. */
-export const SOURCE_LOG_HEADER = 'walrus-source-log'
 
 /**
  * Repeats the deletions of a consumer's log in its dead-letter log.

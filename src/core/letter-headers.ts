@@ -1,0 +1,33 @@
+/* Whatever fits a log fits its dead letter, because the headers that we add do not count toward the size of an entry. */
+import { HEADERS_PREFIX_BYTES } from './entry.js'
+
+/** Marks the dead letter of a `deleteKey()` entry. It is never deleted, because the sink has yet to learn of it. */
+export const DELETION_HEADER = 'walrus-deletion'
+/** The id of the log, in a letter with a key. Several logs can share their dead letters, keys and consumer names. */
+export const SOURCE_LOG_HEADER = 'walrus-source-log'
+
+export const LETTER_HEADERS: readonly string[] = [
+  'walrus-source-index',
+  'walrus-source-id',
+  'walrus-consumer',
+  'walrus-error',
+  SOURCE_LOG_HEADER,
+  DELETION_HEADER,
+]
+
+/** Without the error's message, the headers take at most about 380 bytes. */
+export const MAX_UNCOUNTED_BYTES = 512
+
+/** The stored size of the headers of a dead letter among `headers`. */
+export function letterHeaderBytes(headers: Readonly<Record<string, string>> = {}): number {
+  const own = Object.entries(headers).filter(([name]) => LETTER_HEADERS.includes(name))
+  return own.length === 0 ? 0 : HEADERS_PREFIX_BYTES + Buffer.byteLength(JSON.stringify(Object.fromEntries(own)))
+}
+
+/**
+ * By how much an entry may exceed a size limit. It follows from the names of the headers, so that it also holds for a
+ * letter that is sent to the owner of a shared log, or copied.
+ */
+export function uncountedBytes(headers: Readonly<Record<string, string>> | undefined): number {
+  return Math.min(MAX_UNCOUNTED_BYTES, letterHeaderBytes(headers))
+}
