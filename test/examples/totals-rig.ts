@@ -3,6 +3,7 @@ import { spawn } from 'node:child_process'
 import { randomInt } from 'node:crypto'
 import { once } from 'node:events'
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
+import { text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
 import type { NatsConnection } from '@nats-io/transport-node'
@@ -54,8 +55,12 @@ async function startLink(cluster: NatsCluster) {
 async function startHost(script: string, cluster: NatsCluster, generation: number) {
   const [port, link] = [await freePort(), await startLink(cluster)]
   const env = { PORT: String(port), GENERATION: String(generation), NATS_SERVERS: link.addresses.join() }
-  const child = spawn(process.execPath, [script], { env, stdio: 'ignore' })
-  onTestFinished(() => killProcess(child))
+  const child = spawn(process.execPath, [script], { env, stdio: ['ignore', 'ignore', 'pipe'] })
+  const errors = text(child.stderr)
+  onTestFinished(async () => {
+    await killProcess(child)
+    expect(child.exitCode ?? 0, await errors).toBe(0)
+  })
 
   async function send(method: string, path: string, body?: unknown) {
     const response = await fetch(`http://127.0.0.1:${port}${path}`, { method, body: JSON.stringify(body) })
