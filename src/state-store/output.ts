@@ -1,9 +1,11 @@
+import { FLAG_IN_TRANSACTION } from '../codec/record/format.js'
 import { settledIndex } from '../core/capabilities.js'
 import { checkExpectedVersion, conditionalEntryRules, copyEntryOptions } from '../core/entry.js'
 import { WalError } from '../core/errors.js'
 import { STATE_STORE_NAME } from '../core/internals.js'
 import type { ConditionalEntryOptions, EntryInput, EntryMetadata } from '../core/types.js'
 import { checkOptions } from '../core/validate.js'
+import { assertBatchFits } from '../streams/unstorable.js'
 import { withClosing } from '../util/promises.js'
 import type { BatchReference, Mark } from './records.js'
 import { StoreLog } from './store-log.js'
@@ -19,6 +21,7 @@ export interface Refusal {
 export class Output extends StoreLog {
   /** The last index of the batch that append() was last called with, once the log has accepted it. */
   #batchEnd = Infinity
+  readonly #sizeLimits = this.log.sizeLimits
 
   /** Becomes true in the same step in which readers can get that batch, and so before append() resolves. */
   get isBatchDurable(): boolean {
@@ -27,6 +30,13 @@ export class Output extends StoreLog {
 
   /** Validates and copies, so that the caller may go on changing its objects. */
   encode(data: unknown, options: ConditionalEntryOptions | undefined): EncodedResult {
+    const result = this.#encode(data, options)
+    // The commit could not tell which result is too large. Any of them can be the last, which also stores the producer.
+    assertBatchFits([result], STATE_STORE_NAME, this.#sizeLimits, FLAG_IN_TRANSACTION)
+    return result
+  }
+
+  #encode(data: unknown, options: ConditionalEntryOptions | undefined): EncodedResult {
     if (options === undefined) return { data: this.log.encode(data) }
 
     checkOptions('emit()', options, conditionalEntryRules)

@@ -39,8 +39,6 @@ export class Steps<T> {
   readonly #config: StepsConfig<T>
   readonly #decoder: Decoder<T> | undefined
   readonly #deletions: OnDeleteRule<T>
-  /** By index, the entries whose result the output has refused at the commit. They fail when they run again. */
-  readonly #refused = new Map<number, unknown>()
 
   constructor(input: WalInternals, config: StepsConfig<T>) {
     const problem = `'${config.name}' of a state store has no onDelete, so the state and the results of a deleted key remain. Pass onDelete(key, tx) to process()`
@@ -52,7 +50,6 @@ export class Steps<T> {
   /** Runs the first batches of the chunk, until the time slice is over. */
   run(chunk: StoredChunk, transaction: Transaction): Progress {
     const texts = this.#decoder?.fromText && new TextRun(chunk)
-    for (const index of this.#refused.keys()) if (index < chunk.firstIndex) this.#refused.delete(index)
     const slice = new TimeSlice()
     let emitter: Entry<Buffer> | undefined
     for (let i = 0; i < chunk.length; i++) {
@@ -68,16 +65,6 @@ export class Steps<T> {
       if (transaction.results.length > resultsBefore) emitter = stored
     }
     return { lastIndex: chunk.lastIndex, emitter }
-  }
-
-  /** Takes the error with which the output has refused a transaction. Returns whether a second run finds its entry. */
-  traceRefusal(error: WalError, { index }: Entry<Buffer>): boolean {
-    // Other code has appended to the key since emit() checked it.
-    if (error.code === 'WAL_WRONG_EXPECTED_VERSION') return true
-    // Only the last result can grow after emit(), because it also stores the store's sequence.
-    if (error.code !== 'WAL_ENTRY_TOO_LARGE' || this.#refused.has(index)) return false
-    this.#refused.set(index, error)
-    return true
   }
 
   #runEntry(stored: Entry<Buffer>, text: string | undefined, transaction: Transaction): void {
@@ -111,7 +98,6 @@ export class Steps<T> {
   #callStep(stored: Entry<Buffer>, text: string | undefined, { tx }: Transaction): unknown {
     const { step, options } = this.#config
     const { filter, filterMetadata } = options
-    if (this.#refused.size > 0 && this.#refused.has(stored.index)) throw this.#refused.get(stored.index)
     if (filterMetadata !== undefined && !filterMetadata(metadataOf(stored))) return undefined
     const entry = decodeWith(this.#decoder, stored, text)
     return filter === undefined || filter(entry) ? step(entry, tx) : undefined

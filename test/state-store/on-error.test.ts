@@ -78,10 +78,21 @@ it('gets the entry whose result has the wrong version, also after an append of o
   expect(await dataOf(output)).toEqual(['foreign', 'a', 'b', 'bad 3', 'bad 4', 'c'])
 })
 
-it('gets the entry whose result only the commit finds too large', async () => {
-  const { store, input, output } = await setUp(3, { retention: { maxBytes: 2 ** 18 } })
+it('gets the entry whose result exceeds what retention allows, also inside a batch', async () => {
+  const { store, input, output } = await setUp(0, { retention: { maxBytes: 2 ** 18 } })
+  await input.appendBatch(upTo(3))
   await catchUp(store, input, ({ index }, tx) => tx.emit(index === 2 ? 'x'.repeat(200_000) : index), { onError })
   expect(await dataOf(output)).toEqual([1, 'bad 2', 3])
+})
+
+it.each([
+  { limit: 2 ** 12, options: { maxEntryBytes: 2 ** 12 } },
+  { limit: 2 ** 17, options: { retention: { maxBytes: 2 ** 18 } } },
+])('is not stopped by a result that is close to a limit of $limit bytes', async ({ limit, options }) => {
+  const { store, input } = await setUp(100, options)
+  const step: Step = ({ index }, tx) => tx.emit('x'.repeat(limit - index))
+  await catchUp(store, input, step, { onError: (_error, _entry, tx) => increment(tx) })
+  expect(store.get('n')).toBeLessThan(100)
 })
 
 it('is not called for a batch or an output that is full', async () => {
