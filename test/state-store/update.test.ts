@@ -139,10 +139,11 @@ describe("the event 'change'", () => {
     const { logger, lines } = fakeLogger()
     const store = await storeOn(await memoryLog({ logger }))
     const later = vi.fn()
-    store.on('change', () => expect.unreachable()).on('change', later)
+    store.on('change', () => expect.unreachable())
+    store.on('change', async () => expect.unreachable()).on('change', later)
     for (const _ of upTo(2)) await store.update(increment)
     expect([store.get('n'), later.mock.calls.length]).toEqual([2, 2])
-    expect(lines.filter(({ level }) => level === 'error')).toHaveLength(2)
+    expect(lines.filter(({ level }) => level === 'error')).toHaveLength(4)
   })
 })
 
