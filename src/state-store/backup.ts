@@ -11,11 +11,11 @@ import { onAbort } from '../util/abort.js'
 import { randomBytes } from '../util/builtins.js'
 import { deferred } from '../util/waiters.js'
 import type { Committer } from './committer.js'
-import type { TransactionQueue } from './queue.js'
 
 interface Store {
   readonly committer: Committer
-  readonly queue: TransactionQueue
+  /** See `TransactionQueue.pause`. */
+  readonly pause: (work: () => Promise<unknown>) => Promise<void>
   /** By the name that reads them. */
   readonly inputs: ReadonlyMap<string, ReadableWal<unknown>>
 }
@@ -42,7 +42,7 @@ export async function backUpStore(store: Store, directory: string, signal?: Abor
     await assertTargetAbsent(fs, target)
     await fs.createDirectory(staging)
     const sources = sourcesOf(store)
-    const reports = await copyAll(sources, staging, store.queue, signal)
+    const reports = await copyAll(sources, staging, store.pause, signal)
     await renameDirectory(fs, staging, target)
     await fs.syncDirectory(dirname(target))
 
@@ -78,7 +78,7 @@ function isWriter(wal: ReadableWal<unknown> | undefined): wal is Wal<unknown> {
   return wal !== undefined && internalsOf(wal)!.log.follower === undefined
 }
 
-async function copyAll(sources: Source[], staging: string, queue: TransactionQueue, signal: AbortSignal | undefined) {
+async function copyAll(sources: Source[], staging: string, pause: Store['pause'], signal: AbortSignal | undefined) {
   signal?.throwIfAborted()
   const stop = new AbortController()
   const unsubscribe = signal && onAbort(signal, reason => stop.abort(reason))
@@ -92,7 +92,7 @@ async function copyAll(sources: Source[], staging: string, queue: TransactionQue
   }
 
   try {
-    await queue.pause(() => Promise.all(sources.map(begin)))
+    await pause(() => Promise.all(sources.map(begin)))
     // No copy may still be writing when the directory is removed.
     await Promise.allSettled(copies)
     stop.signal.throwIfAborted()

@@ -77,6 +77,13 @@ describe('store.backup()', () => {
     await store.update(increment)
   })
 
+  it('does not begin after close(), when another store may be committing', async () => {
+    const disk = new SimulatedFileSystem()
+    const { store } = await start(disk, '/live')
+    await Promise.all([walError(store.backup('/copy'), 'WAL_CLOSED'), store.close()])
+    expect(await disk.stat('/copy')).toBeUndefined()
+  })
+
   it('warns of an input that it cannot copy', async () => {
     const disk = new SimulatedFileSystem()
     const { input, changelog, output, store } = await start(disk, '/live')

@@ -158,7 +158,7 @@ export const STATE_STORE: readonly Mutant[] = [
   {
     name: 'a state store commits while its backups begin',
     file: 'src/state-store/backup.ts',
-    from: 'await queue.pause(() => Promise.all(sources.map(begin)))',
+    from: 'await pause(() => Promise.all(sources.map(begin)))',
     to: 'for (const source of sources) await begin(source).then(() => copies.at(-1))',
     suites: ['test/state-store/backup.test.ts'],
   },
