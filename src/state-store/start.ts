@@ -59,10 +59,10 @@ function assertNeverStarted({ wal, name, options }: NamedInput, from: number): v
 function assertNotCounted({ wal, name, options }: NamedInput, positions: readonly InputPosition[]): void {
   const { log, history, consumers } = internalsOf(wal)!
   // An epoch's id is random, so it identifies the log even if this is a lagging follower, or the entry was truncated.
-  // A copy has new epochs, but keeps the checkpoints.
+  // A copy has new epochs, but keeps the checkpoints. Those in a separate directory can belong to any log.
   const hasReadThisLog = (other: InputPosition) =>
     history.epochs.some(({ id }) => id === parsePosition(other.position)!.epochId) ||
-    consumers.checkpointIndex(other.name, options.directory) !== undefined
+    (options.directory === undefined && consumers.checkpointIndex(other.name, undefined) !== undefined)
   const origin = originIndex(history.epochs)
   const known = positions.find(other => overlap(other, options) && indexOf(other) >= origin && hasReadThisLog(other))
   if (known === undefined) return
