@@ -30,6 +30,7 @@ export function findStart(input: NamedInput, positions: readonly InputPosition[]
 
   if (options.from !== undefined) {
     assertNeverStarted(input, options.from)
+    assertReachable(input, options.from)
     return { index: options.from }
   }
 
@@ -54,6 +55,15 @@ function assertNeverStarted({ wal, name, options }: NamedInput, from: number): v
     `The state store has no position for '${name}', but that name has started before: its checkpoint in ${log.name} is at entry ${checkpoint}, so from: ${from} could skip or repeat entries. ` +
     `Check the changelog's path, or restore the logs from one backup. Only if ${from} is the first entry that the state lacks, call deleteConsumer('${name}') on the input.`
   throw new WalError('WAL_MISMATCH', message)
+}
+
+/** The checkpoint and the start would wait for that entry, and close() for them, while the name may hold the space. */
+function assertReachable({ wal, name }: NamedInput, from: number): void {
+  const { log } = internalsOf(wal)!
+  if (log.status !== 'paused' || from - 1 <= log.committedIndex) return
+
+  const message = `'${name}' cannot start at entry ${from}, because ${log.name} is full and has stored only the entries up to ${log.committedIndex}. Free space, then pass the same 'from' again.`
+  throw new WalError('WAL_NO_SPACE', message, { cause: log.pauseError })
 }
 
 function assertNotCounted({ wal, name, options }: NamedInput, positions: readonly InputPosition[]): void {
