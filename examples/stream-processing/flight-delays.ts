@@ -1,5 +1,5 @@
-// Computes alerts, daily windows and a join while 20,000 real flights arrive. Kill it at any time and start it again:
-// it stores the same results as a run that was never interrupted.
+// Computes alerts, daily windows, sessions and a join while 20,000 real flights arrive. Kill it at any time and start
+// it again: it stores the same results as a run that was never interrupted.
 import { readFileSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
@@ -9,6 +9,9 @@ import {
   alertOnDelays,
   type Days,
   delayPerDay,
+  drain,
+  emitClosedDays,
+  emitWaiting,
   type Flight,
   joinFlight,
   joinWeather,
@@ -16,6 +19,7 @@ import {
   type Streaks,
   type Weather,
 } from './flight-pipelines.js'
+import { countSessions, emitClosedSessions, type Sessions } from './flight-sessions.js'
 
 // Flights arrive in the order in which they departed, so their scheduled times are out of order.
 const departedAt = ({ scheduled, delay }: Flight) => scheduled + delay * 60_000
@@ -44,12 +48,14 @@ const flights = await open<Flight>('flights')
 const weather = await open<Weather>('weather')
 const alerts = await openPipeline<Streaks>('alerts')
 const days = await openPipeline<Days>('days')
+const sessions = await openPipeline<Sessions>('sessions')
 const joined = await openPipeline<Sides>('joined')
 
 // If a step throws, this rejects and the process ends with the error.
 const running = Promise.all([
   alerts.store.process(flights, 'alerts', alertOnDelays),
   days.store.process(flights, 'days', delayPerDay),
+  sessions.store.process(flights, 'sessions', countSessions),
   joined.store.process(flights, 'join-flights', joinFlight),
   joined.store.process(weather, 'join-weather', joinWeather),
 ])
@@ -59,10 +65,16 @@ await Promise.all([
   pipeline(Readable.from(departures), flights.writable({ producer: { id: 'flights-2001' } })),
   pipeline(Readable.from(reports), weather.writable({ producer: { id: 'weather-2001' } })),
 ])
-for (const name of ['alerts', 'days', 'join-flights']) await flights.waitForProcessed(name, flights.lastIndex)
+for (const name of ['alerts', 'days', 'sessions', 'join-flights'])
+  await flights.waitForProcessed(name, flights.lastIndex)
 await weather.waitForProcessed('join-weather', weather.lastIndex)
 
-for (const { name, store, changelog, output } of [alerts, days, joined]) {
+// A step emits at most one portion. A service does this from a timer.
+await drain(days.store, emitClosedDays)
+await drain(sessions.store, emitClosedSessions)
+await drain(joined.store, emitWaiting)
+
+for (const { name, store, changelog, output } of [alerts, days, sessions, joined]) {
   console.log(`${name}: ${output.lastIndex} results, ending with`, (await output.get(output.lastIndex)).data)
   await store.close()
   await Promise.all([changelog.close(), output.close()])

@@ -1,25 +1,28 @@
-// The steps of docs/guides/stream-processing.md, with restarts, erasure and invalid input.
+// The steps of docs/guides/stream-processing.md, with restarts, erasure, invalid input, and more results than fit a batch.
 import { once } from 'node:events'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { json, openStateStore, openWal } from 'walrus-wal'
 import {
   alertOnDelays,
-  convertToSeconds,
   delayPerDay,
+  drain,
   dropDuplicates,
+  emitClosedDays,
+  emitWaiting,
   type Flight,
   joinFlight,
   joinWeather,
   noteActivity,
   reportSilence,
 } from '../../examples/stream-processing/flight-pipelines.js'
+import { countSessions, emitClosedSessions } from '../../examples/stream-processing/flight-sessions.js'
+import { DAY, daysOf, HOUR, joinOf, sessionsOf, sorted } from './flight-models.js'
 import { workingDirectory } from './harness.js'
 
 // biome-ignore lint/suspicious/noExplicitAny: one fixture serves every step, and stores invalid input.
 type Any = any
 
-const HOUR = 3_600_000
 const flight = (hour: number, rest?: Partial<Flight>) => ({
   id: `${hour}`,
   origin: 'SEA',
@@ -29,10 +32,20 @@ const flight = (hour: number, rest?: Partial<Flight>) => ({
 })
 const hourly = (from: number, to: number) => Array.from({ length: to - from }, (_, n) => flight(from + n))
 
+/** Holds a portion of any recipe, but not the results of `MANY` airports. */
+const SMALL_BATCHES = { maxEntryBytes: 2 ** 17, maxBatchBytes: 2 ** 17 }
+const MANY = 6000
+const airport = (n: number) => n.toString(36).padStart(4, '0')
+/** One flight of each airport, in no order, within the hour. */
+const everywhere = (hour: number) =>
+  Array.from({ length: MANY }, (_, n) =>
+    flight(hour, { id: `${hour}-${n}`, origin: airport((n * 7) % MANY), scheduled: hour * HOUR + ((n * 7919) % HOUR) }),
+  )
+
 async function setup() {
   const directory = workingDirectory()
   async function open(name: string) {
-    const wal = await openWal(join(directory, name), { encoding: json<Any>() })
+    const wal = await openWal(join(directory, name), { encoding: json<Any>(), ...(name === 'output' && SMALL_BATCHES) })
     onTestFinished(() => wal.close())
     return wal
   }
@@ -43,27 +56,37 @@ async function setup() {
   /** Opens the store, processes the backlog and closes it. Returns all results so far. */
   async function run(step: (entry: Any, tx: Any) => void, input = flights) {
     await using store = await openStore()
-    await Promise.race([store.process(input, step.name, step), input.waitForProcessed(step.name, input.lastIndex)])
+    const running = store.process(input, step.name, step, { onDelete() {}, wholeBatches: false })
+    await Promise.race([running, input.waitForProcessed(step.name, input.lastIndex)])
     return await results()
   }
+  /** Does what the timer does. Returns all results so far, sorted. */
+  async function finish(portion: (tx: Any) => boolean) {
+    await using store = await openStore()
+    await drain(store, portion)
+    return sorted(await results())
+  }
   const dailyDelays = async () => (await run(delayPerDay)).map(({ delay }) => delay)
-  return { open, flights, output, openStore, results, run, dailyDelays }
+  return { open, flights, output, openStore, results, run, finish, dailyDelays }
 }
 
 describe.each(
-  [alertOnDelays, delayPerDay, dropDuplicates, noteActivity, joinFlight, joinWeather].map(step => ({
+  [alertOnDelays, delayPerDay, countSessions, dropDuplicates, noteActivity, joinFlight, joinWeather].map(step => ({
     name: step.name,
     step,
   })),
 )('$name', ({ step }) => {
-  it.each([undefined, '1970-01-01T05:00:00Z', '5'])('skips a deletion, and stops at the time %j', async time => {
-    const { flights, run } = await setup()
-    const valid = { ...flight(1), time: 0, celsius: 5 }
-    await flights.append(valid, { key: 'customer-3' })
-    await flights.deleteKey('customer-3', { type: 'Erased' })
-    const index = await flights.append({ ...valid, scheduled: time, time })
-    await expect(run(step)).rejects.toMatchObject({ index, message: expect.stringContaining('Invalid time') })
-  })
+  it.each([undefined, '1970-01-01T05:00:00Z', '5', -1, 0.5])(
+    'skips a deletion, and stops at the time %j',
+    async time => {
+      const { flights, run } = await setup()
+      const valid = { ...flight(1), time: 0, celsius: 5 }
+      await flights.append(valid, { key: 'customer-3' })
+      await flights.deleteKey('customer-3', { type: 'Erased' })
+      const index = await flights.append({ ...valid, scheduled: time, time })
+      await expect(run(step)).rejects.toMatchObject({ index, message: expect.stringContaining('Invalid time') })
+    },
+  )
 })
 
 describe('event-time windows', () => {
@@ -118,18 +141,6 @@ describe('event-time windows', () => {
       await expect(dailyDelays()).rejects.toMatchObject({ index })
     },
   )
-
-  it('converts the open days once', async () => {
-    const { flights, dailyDelays, openStore } = await setup()
-    await flights.appendBatch(hourly(0, 3))
-    await dailyDelays()
-    for (let start = 0; start < 2; start++) {
-      await using store = await openStore()
-      await convertToSeconds(store)
-    }
-    await flights.append(flight(30))
-    expect(await dailyDelays()).toEqual([180])
-  })
 })
 
 it('can be read, stopped and started again while results commit', async () => {
@@ -148,11 +159,11 @@ it('can be read, stopped and started again while results commit', async () => {
 
 it('drops a duplicate across restarts, and forgets its id after a day', async () => {
   const { flights, run, results } = await setup()
-  for (const [hour, id] of Object.entries({ 1: 'a', 24: 'b', 25: 'a', 26: 'c', 27: 'a', 28: 'b' })) {
+  for (const [hour, id] of Object.entries({ 1: 'a', 24: 'b', 25: 'a', 26: 'c', 27: 'd', 28: 'a', 29: 'b' })) {
     await flights.append(flight(0, { id }), { timestamp: Number(hour) * HOUR })
     await run(dropDuplicates)
   }
-  expect((await results()).map(({ id }) => id)).toEqual(['a', 'b', 'c', 'a'])
+  expect((await results()).map(({ id }) => id)).toEqual(['a', 'b', 'c', 'd', 'a'])
 })
 
 it('reports a silence once, and none for an airport whose flight is in the backlog', async () => {
@@ -180,4 +191,72 @@ it('joins the first report of an hour with the flights before and after it', asy
   await run(joinWeather, weather)
   await flights.append(flight(1.5))
   expect(await run(joinFlight)).toEqual(['1', '1.5'].map(id => ({ id, celsius: 0 })))
+})
+
+it('neither forgets ids nor keeps them all after one timestamp in the future', async () => {
+  const { flights, run, openStore } = await setup()
+  const at = (hour: number, id: string) => ({ data: flight(0, { id }), timestamp: hour * HOUR })
+  const month = Array.from({ length: 720 }, (_, n) => at(50 + n, `hourly-${n}`))
+  await flights.appendEntries([at(48, 'twice'), at(9000, 'wrong'), at(48, 'next'), at(49, 'twice'), ...month])
+  expect((await run(dropDuplicates)).filter(({ id }) => id === 'twice')).toHaveLength(1)
+  await using store = await openStore()
+  expect(store.keys('seen/')).toHaveLength(27)
+  expect(store.keys('since/')).toHaveLength(27)
+})
+
+it('joins two sessions with a flight that arrives after both', async () => {
+  const { flights, run } = await setup()
+  await flights.appendBatch([12, 10, 11, 13.5, 20].map(hour => flight(hour)))
+  expect(await run(countSessions)).toEqual([
+    { origin: 'SEA', start: 10 * HOUR, end: 12 * HOUR, flights: 3 },
+    { origin: 'SEA', start: 13.5 * HOUR, end: 13.5 * HOUR, flights: 1 },
+  ])
+})
+
+describe('with more results than fit one batch', () => {
+  it.each([
+    { step: delayPerDay, portion: emitClosedDays, model: daysOf },
+    { step: countSessions, portion: emitClosedSessions, model: sessionsOf },
+  ])('$step.name closes every window, in later steps or from the timer', async ({ step, portion, model }) => {
+    const { flights, run, finish } = await setup()
+    const all = [...everywhere(23), ...everywhere(22), ...everywhere(30), ...everywhere(5), flight(60)]
+    await flights.appendBatch(all)
+    expect((await run(step)).length).toBeLessThan(2 * MANY)
+    expect(model(all)).toHaveLength(2 * MANY)
+    expect(await finish(portion)).toEqual(sorted(model(all)))
+  })
+
+  it('joins every flight that has waited for its hour', async () => {
+    const { open, flights, run, finish } = await setup()
+    const weather = await open('weather')
+    const all = [...everywhere(2), ...everywhere(1), flight(3), flight(4)]
+    const reports = [2, 3, 1].map(hour => ({ time: hour * HOUR, celsius: hour }))
+    await flights.appendBatch(all)
+    await run(joinFlight)
+    await weather.appendBatch(reports)
+    await run(joinWeather, weather)
+    expect(await finish(emitWaiting)).toEqual(sorted(joinOf(all, reports)))
+  })
+
+  it('reports every airport of a mass outage, and keeps only the one that is heard', async () => {
+    const { flights, openStore, results } = await setup()
+    const since = Date.now() - 2 * HOUR
+    await flights.appendBatch(everywhere(0), { timestamp: since - HOUR })
+    await flights.appendBatch([...everywhere(1), flight(1)], { timestamp: since })
+    await flights.append(flight(2))
+    await using store = await openStore()
+    void store.process(flights, 'activity', noteActivity)
+    await reportSilence(store, flights)
+    expect(sorted(await results())).toEqual(sorted(everywhere(1).map(({ origin }) => ({ origin, since }))))
+    expect(store.keys()).toHaveLength(2)
+  })
+
+  it('drops the duplicates of a day, and forgets that day in later steps', async () => {
+    const { flights, run, openStore } = await setup()
+    await flights.appendBatch([...everywhere(0), ...everywhere(0).reverse()], { timestamp: DAY })
+    await flights.appendBatch(everywhere(1), { timestamp: 3 * DAY })
+    expect(await run(dropDuplicates)).toEqual([...everywhere(0), ...everywhere(1)])
+    await using store = await openStore()
+    expect(store.keys('seen/')).toHaveLength(MANY)
+  })
 })

@@ -6,11 +6,11 @@ import { json, openWal } from 'walrus-wal'
 import type { Flight, Weather } from '../../examples/stream-processing/flight-pipelines.js'
 import { runNode } from '../helpers/process.js'
 import { compileExamples } from './compile.js'
+import { alertsOf, daysOf, joinOf, sessionsOf, sorted } from './flight-models.js'
 import { workingDirectory } from './harness.js'
 
-const [HOUR, DAY] = [3_600_000, 86_400_000]
 /** A kill at a changelog's commit comes before that transaction's results, and one at an output's before its checkpoint. */
-const VICTIMS = ['flights', 'alerts-state', 'alerts', 'days-state', 'days', 'joined-state', 'joined']
+const VICTIMS = ['flights', 'alerts-state', 'alerts', 'days-state', 'days', 'sessions', 'joined-state', 'joined']
 
 /** Kills the process at an early commit of the log in argv, not counting recovery. Small chunks leave work for the next run. */
 const SABOTAGE = `
@@ -27,39 +27,13 @@ const SABOTAGE = `
     const store = await walrus.openStateStore(changelog, options)
     return {
       close: () => store.close(),
+      update: change => store.update(change),
       process(...args) {
         commitsLeft = process.argv[2] === 'flights' ? 1 : 2
         return store.process(...args, { chunkMaxBytes: 8192 })
       },
     }
   }`
-
-function model(flights: Flight[], weather: Weather[]) {
-  const delays = new Map<string, string>()
-  const alerts = flights.filter(({ origin, delay }) => {
-    delays.set(origin, (delays.get(origin) ?? '.').slice(-3) + (delay > 15 ? 'L' : '.'))
-    return delays.get(origin) === '.LLL'
-  })
-
-  let newest = 0
-  const isClosed = (start: number) => start + DAY + 2 * HOUR <= newest
-  const days = new Map<string, { origin: string; start: number; delay: number }>()
-  for (const { origin, scheduled, delay } of flights) {
-    newest = Math.max(newest, scheduled)
-    const start = scheduled - (scheduled % DAY)
-    const before = days.get(origin + start)?.delay ?? 0
-    if (!isClosed(start)) days.set(origin + start, { origin, start, delay: before + delay })
-  }
-
-  const celsius = new Map(weather.map(report => [report.time, report.celsius]))
-  return {
-    alerts: alerts.map(({ id }) => ({ id })),
-    days: [...days.values()].filter(({ start }) => isClosed(start)),
-    joined: flights
-      .map(({ id, scheduled }) => ({ id, celsius: celsius.get(scheduled - (scheduled % HOUR)) }))
-      .filter(result => result.celsius !== undefined),
-  }
-}
 
 it('stores each result once through kills', async () => {
   const program = join(await compileExamples('stream-processing'), 'stream-processing/flight-delays.js')
@@ -76,10 +50,11 @@ it('stores each result once through kills', async () => {
     await using wal = await openWal(join(cwd, 'data/flight-delays', name), { encoding: json<T>() })
     return (await wal.replay().toArray()).map(({ data }) => data)
   }
-  const sorted = (results: unknown[]) => results.map(result => JSON.stringify(result)).sort()
   const flights = await read<Flight>('flights')
   expect(flights).toHaveLength(20_000)
-  for (const [name, expected] of Object.entries(model(flights, await read('weather')))) {
+  const joined = joinOf(flights, await read<Weather>('weather'))
+  const model = { alerts: alertsOf(flights), days: daysOf(flights), sessions: sessionsOf(flights), joined }
+  for (const [name, expected] of Object.entries(model)) {
     expect(expected.length, name).toBeGreaterThan(100)
     expect(sorted(await read(name)), name).toEqual(sorted(expected))
   }
