@@ -1,5 +1,6 @@
 import { cpSync, existsSync } from 'node:fs'
 import { expect, it } from 'vitest'
+import { json, openStateStore, openWal } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { indexes, useWorkingDirectory, walrus } from './in-process.js'
 
@@ -17,6 +18,19 @@ it.each([{}, { lock }])('backs up and restores a log without disturbing its writ
     [1, 2, 3],
     [1, 2],
   ])
+})
+
+it('warns of a backup of a changelog without its output, unless the store is closed', async () => {
+  await using changelog = await openWal('changelog', { encoding: json() })
+  await using output = await openWal('output', { encoding: json() })
+  const store = await openStateStore(changelog, { output })
+  await store.update(tx => tx.emit(1))
+  const warning = /Warning: .*store\.backup\(/
+  expect(await walrus('backup changelog open')).toMatchObject({ status: 0, err: expect.stringMatching(warning) })
+
+  await store.close()
+  expect(await walrus('backup changelog closed')).toMatchObject({ status: 0, err: expect.not.stringMatching(warning) })
+  expect(await walrus('restore open restored')).toMatchObject({ status: 0, err: expect.not.stringMatching(warning) })
 })
 
 it.each(['append log', 'trim log --before 1', 'repair log --yes', 'consumers reset log view'])(

@@ -1,5 +1,5 @@
-import { expectTypeOf, it } from 'vitest'
-import { json, openStateStore } from '../../src/index.js'
+import { expect, expectTypeOf, it } from 'vitest'
+import { type BackupReport, json, openStateStore } from '../../src/index.js'
 import { openMemoryWal } from '../../src/testing/index.js'
 import { closeAfterTest, memoryLog } from '../state-store/helpers.js'
 
@@ -62,4 +62,40 @@ it('infers entries and results without type arguments', async () => {
     tx.emit(1)
   })
   await Promise.all([store.close(), running])
+})
+
+it('types a range by its prefix', async () => {
+  await using store = await openStateStore<State>(await memoryLog())
+  expectTypeOf(store.entries({ prefix: 'seen/', lt: 'seen/5', limit: 1 })).toEqualTypeOf<
+    [`seen/${number}`, boolean][]
+  >()
+  expectTypeOf(store.keys({ gte: 'open/', reverse: true })).toEqualTypeOf<(keyof State)[]>()
+  await store.update(tx => {
+    expectTypeOf(tx.entries({ prefix: 'open/' })).toEqualTypeOf<[`open/${string}`, FrozenSession][]>()
+    // @ts-expect-error A number must be padded to a string.
+    expect(() => tx.keys({ lt: 5 })).toThrow('padStart')
+  })
+})
+
+it('gives onError and onDelete the types of the step', async () => {
+  const store = await openStateStore<State, Session>(await memoryLog(), { output: await sessions() })
+  const running = store.process(await sessions(), 'job', () => undefined, {
+    onError(error, entry, tx) {
+      expectTypeOf(error).toBeUnknown()
+      expectTypeOf(entry.data).toEqualTypeOf<Session | undefined>()
+      // @ts-expect-error The output holds sessions.
+      tx.emit(entry.index)
+    },
+    onDelete(key, tx) {
+      expectTypeOf(tx.get(`open/${key}`)).toEqualTypeOf<FrozenSession | undefined>()
+    },
+  })
+  await Promise.all([store.close(), running])
+})
+
+it("types 'change' and backup()", async () => {
+  await using store = await openStateStore<State>(await memoryLog())
+  store.on('change', keys => expectTypeOf(keys).toEqualTypeOf<readonly string[]>())
+  expectTypeOf(store.backup).returns.resolves.toEqualTypeOf<BackupReport[]>()
+  expectTypeOf<BackupReport['warnings']>().toEqualTypeOf<string[]>()
 })
