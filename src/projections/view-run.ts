@@ -2,7 +2,7 @@ import type { RunScope } from '../consumers/delivery/run-scope.js'
 import type { ViewReader } from '../consumers/delivery/view-hook.js'
 import { RetryState } from '../consumers/state/retry-state.js'
 import { settledIndex } from '../core/capabilities.js'
-import { WalError } from '../core/errors.js'
+import { logClosed, WalError } from '../core/errors.js'
 import { formatPosition, originIndex, parseEntryId } from '../core/position.js'
 import type { ConsumerChunk, HandlerContext, RetryAfter, RunDecision } from '../core/types.js'
 import { show, wrongType } from '../core/validate.js'
@@ -32,6 +32,8 @@ export class ViewRun<T> implements ViewReader<T> {
   #target: { readonly text: string | undefined; readonly index: number } | undefined
   /** The failures of readPosition(). */
   readonly #retry = new RetryState()
+  /** How often in a row the view has fallen back to the target of the last seek. */
+  #relapses = 0
   /** Cancels the check in flight. */
   #checking: AbortController | undefined
   /** Whether the run itself is using the view, so that the periodic check is left out. */
@@ -45,8 +47,9 @@ export class ViewRun<T> implements ViewReader<T> {
   }
 
   async next() {
-    const { reader, control } = this.#scope
+    const { state, reader, control } = this.#scope
     if (this.#target === undefined) {
+      if (control.isLogClosing) throw logClosed(state.log.name)
       await this.#checkUntilAnswered()
       this.#checkPeriodically().catch(error => control.fail(error))
     }
@@ -64,13 +67,15 @@ export class ViewRun<T> implements ViewReader<T> {
 
   /** The handler of the run. It throws after `false`, so that the checkpoint stays. */
   handle(chunk: ConsumerChunk<T>, context: HandlerContext): Promise<void> {
-    const { state, control } = this.#scope
+    const { state, control, reader } = this.#scope
     const previousPosition = this.#expectedPosition
 
     return this.#whileBusy(async () => {
       // Otherwise, power loss could leave the view ahead of a log that does not sync every commit.
       if (settledIndex(state.log) < chunk.lastIndex) await state.log.durable(chunk.lastIndex)
       context.signal.throwIfAborted()
+      // The run ignores this error, and reports the truncation with its next read.
+      if (reader.isLost) throw new WalError('WAL_TRUNCATED', 'The chunk was truncated while the log was synced.')
 
       const isApplied: unknown = await this.#view.apply(Object.assign(chunk, { previousPosition }), context)
       if (typeof isApplied !== 'boolean') {
@@ -138,7 +143,7 @@ export class ViewRun<T> implements ViewReader<T> {
 
   /** Reads the position once, and seeks to it if necessary. Throws if it is not a position. */
   async #check(): Promise<Check> {
-    const { state, reader, caller } = this.#scope
+    const { state, reader, control, caller } = this.#scope
     if (reader.isClosed) return 'cancelled'
 
     const { delivery } = state
@@ -161,6 +166,8 @@ export class ViewRun<T> implements ViewReader<T> {
       if (this.#checking === checking) delivery.askedViewAt = undefined
     }
 
+    // Otherwise the first read would fail, as if project() had been called on a closed log.
+    if (control.isLogClosing) control.stopReading()
     if (isCancelled()) return 'cancelled'
     delivery.endRetry(this.#retry)
     return this.#moveTo(position ?? undefined)
@@ -168,10 +175,9 @@ export class ViewRun<T> implements ViewReader<T> {
 
   #reportFailure(error: unknown, index: number): Check {
     const { state, policy } = this.#scope
-    const earlierFailures = this.#retry.failures++
-    const failure = { entries: [], index, error, attempt: this.#retry.failures, earlierFailures }
+    this.#retry.failures++
     state.delivery.retry(this.#retry, { index, error, since: state.clock.now() })
-    return policy.retryAnyway(failure, 'readPosition() failed, retrying')
+    return policy.retryAnyway({ index, error, attempt: this.#retry.failures }, 'readPosition() failed, retrying')
   }
 
   /** A seek counts as progress and ends the backoff, so there is none unless the position differs. */
@@ -186,11 +192,20 @@ export class ViewRun<T> implements ViewReader<T> {
     // Unlike 'start', the origin fails with WAL_TRUNCATED if the log has lost its first entries.
     const index = text === undefined ? originIndex(epochs) - 1 : state.history.parse(text).index
     const checkpointIndex = state.checkpoint.current?.index ?? 0
-    if (index < checkpointIndex)
-      state.warn({ index, checkpointIndex }, 'view is behind its checkpoint, applying entries again')
+    const isBehind = index < checkpointIndex
+    if (isBehind) state.warn({ index, checkpointIndex }, 'view is behind its checkpoint, applying entries again')
+    this.#relapses = isBehind && index === this.#target?.index ? this.#relapses + 1 : 0
 
     this.#target = { text, index }
     control.seekToView(text === undefined ? { kind: 'index', index: index + 1 } : { kind: 'position', position: text })
-    return 'moved'
+    return this.#relapses === 0 ? 'moved' : this.#reportRelapse(index + 1)
+  }
+
+  /** Without a backoff, an apply() that returns true and stores no position would get the same entries in a tight loop. */
+  #reportRelapse(index: number): Check {
+    const { state, policy } = this.#scope
+    const message = `The view of '${state.name}' is back before entry ${index}, although apply() has returned true since. Unless its server has lost commits, check that apply() stores entries.position, also for an empty chunk.`
+    const error = new WalError('WAL_MISMATCH', message, { index })
+    return policy.retryAnyway({ index, error, attempt: this.#relapses }, 'view has not kept its position, retrying')
   }
 }

@@ -1,6 +1,8 @@
 import { describe, expect, it, vi } from 'vitest'
-import { health, type ProjectOptions, project, type Wal, WalError } from '../../src/index.js'
+import { internalsOf } from '../../src/core/internals.js'
+import { followWal, health, type ProjectOptions, project, text, type Wal, WalError } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { deferred } from '../../src/util/waiters.js'
 import { filled, keep, withBatches, withUndecodable } from '../consumers/fixtures.js'
 import { fill, range, runUntil } from '../consumers/helpers.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
@@ -236,6 +238,22 @@ describe('errors', () => {
     expect(health(wal).reasons).toEqual([expect.stringMatching(/stalled.*apply\(\) of 'view' returned false/)])
   })
 
+  it('backs off if apply() returns true without storing the position', async () => {
+    const { wal, view, pass } = await projected()
+    await wal.append('e', { key: 'sale/1' })
+    await wal.append('e', { key: 'refund/1' })
+    const consumer = wal.consumer('view', { keyPrefix: 'refund/' })
+    const retries: unknown[] = []
+    consumer.on('retry', ({ delayMs, error }) => retries.push([delayMs, String(error)]))
+    const apply: typeof view.apply = async entries => entries.length === 0 || view.apply(entries)
+    view.start(consumer, { apply, chunkMaxEntries: 1, retry: { minDelayMs: 100 } })
+
+    await until(() => retries.length > 0)
+    await pass(100)
+    await until(() => retries.length > 1)
+    expect(retries).toEqual([100, 200].map(delayMs => [delayMs, expect.stringContaining('also for an empty chunk')]))
+  })
+
   it.each([undefined, 1, 'OK'])('rejects at once if apply() returns %j', async result => {
     const wal = await withBatches(1, 1)
     const apply = vi.fn(async () => result as never)
@@ -300,6 +318,45 @@ describe('history', () => {
     expect(view.indexes).toEqual([1, 2])
   })
 
+  it('applies no entries that are truncated while it waits for their sync', async () => {
+    const wal = await filled(0, { sync: 'never' })
+    const view = new ModelView()
+    const run = view.start(wal.consumer('view'))
+    await run.caughtUp()
+    const { log } = internalsOf(wal)!
+    const synced = deferred<void>()
+    const durable = vi.spyOn(log, 'durable').mockReturnValueOnce(synced.promise)
+    await wal.append('e')
+    await until(() => durable.mock.calls.length > 0)
+
+    await wal.truncateAfter(0)
+    synced.resolve()
+    await wal.append('replacement')
+    await run.caughtUp()
+    expect(view.history.map(({ position }) => position)).toEqual([undefined, await wal.entryId(1)])
+  })
+
+  it('continues after deleted entries that another instance has applied', async () => {
+    const fs = new SimulatedFileSystem()
+    const wal = keep(await openLog(fs))
+    await fill(wal, 1)
+    const follower = keep(await followWal(wal.directory, { fileSystem: fs, encoding: text() }))
+    const view = new ModelView()
+    // The answer is outdated when it arrives.
+    const answer = deferred<null>()
+    const readPosition = vi.fn(view.readPosition).mockReturnValueOnce(answer.promise)
+    const slow = view.start(follower.consumer('view', { directory: '/slow' }), { readPosition })
+
+    await fill(wal, 4)
+    await view.start(wal.consumer('view')).caughtUp()
+    await wal.truncateBefore(4)
+    await follower.catchUp()
+    await until(() => follower.firstIndex === 4)
+    answer.resolve(null)
+    await slow.caughtUp()
+    expect(view.indexes).toEqual(range(1, 5))
+  })
+
   it('rejects an empty view if the first entries are gone', async () => {
     const wal = await filled(5)
     await wal.truncateBefore(3)
@@ -333,6 +390,8 @@ describe('history', () => {
     await wal.append('e', { key: 'refund/1' })
     await run.caughtUp()
     expect(view.indexes).toEqual([1, 10])
+    await run.consumer.checkpoint()
+    await wal.rotate()
     await until(() => wal.segments().length <= 3)
   })
 })
@@ -428,6 +487,22 @@ describe('stopping', () => {
     const { reads } = view
     await pass(10_000)
     expect(view.reads).toBe(reads)
+  })
+
+  it('resolves if the first answer arrives while the log closes, and rejects on a closed log', async () => {
+    const wal = await filled(1, { sync: 'never' })
+    const view = new ModelView()
+    let closing: Promise<void> | undefined
+    const readPosition = async () => {
+      closing = wal.close()
+      return null
+    }
+    const { consumer, running } = view.start(wal.consumer('view'), { readPosition })
+    await running
+    await closing
+
+    view.isDown = true
+    await walError(view.start(consumer).running, 'WAL_CLOSED')
   })
 
   it('refuses a second call for one consumer, and leaves the first alone', async () => {

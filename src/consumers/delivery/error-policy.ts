@@ -230,8 +230,8 @@ export class ErrorPolicy<T> {
   }
 
   /** Reports a failure that is retried whatever the options say. */
-  retryAnyway(failure: Failure, message: string): Retry {
-    return this.#retry({ ...failure, message })
+  retryAnyway(failure: Pick<Failure, 'index' | 'error' | 'attempt'>, message: string): Retry {
+    return this.#retry({ ...failure, entries: [], earlierFailures: failure.attempt - 1, message })
   }
 
   // ---- deciding
