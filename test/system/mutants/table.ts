@@ -15,6 +15,7 @@ import { JETSTREAM } from './tables/jetstream.js'
 import { KEY_CURSOR } from './tables/key-cursor.js'
 import { KEYS } from './tables/keys.js'
 import { LOG } from './tables/log.js'
+import { PROJECTIONS } from './tables/projections.js'
 import { READING } from './tables/reading.js'
 import { SEGMENTS } from './tables/segments.js'
 import { SHIP } from './tables/ship.js'
@@ -31,6 +32,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...COMPRESSION,
   ...COMPACTION,
   ...CONSUMERS,
+  ...PROJECTIONS,
   ...DELIVERY,
   ...INTEGRITY,
   ...FAST_ROUTES,

@@ -1,6 +1,7 @@
 import { calls } from './calls/application.js'
 import { delivery } from './delivery/application.js'
 import { pino } from './pino/application.js'
+import { projection } from './projection/application.js'
 import { Random } from './random.js'
 import { type Application, Run, type RunOptions, type Scenario } from './run.js'
 import { snapshots } from './snapshots/application.js'
@@ -10,6 +11,7 @@ const APPLICATIONS: Record<string, Application<object>> = {
   delivery,
   snapshots,
   pino,
+  projection,
 }
 
 export function applicationOf(name: string): Application<object> {
