@@ -197,6 +197,14 @@ describe.each(MODES)('the dead letters of a deleted key (%j)', mode => {
     expect(lines).toContain('error: a deletion has left a dead letter')
   })
 
+  it('deletes them although retention has removed their entries', async () => {
+    const { wal, dead } = await withLetter()
+    await wal.truncateBefore(2)
+    await wal.deleteKey(KEY.key, 'erased')
+    await send(wal, dead).finish()
+    expect(await lettersOf(dead)).toEqual([])
+  })
+
   it('deletes the letters from before a copy', async () => {
     const { wal, dead } = await withLetter()
     const copy = await open()
@@ -267,6 +275,14 @@ describe.each(MODES)('the dead letters of a deleted key (%j)', mode => {
       message: expect.stringMatching(/^Cannot delete/),
     })
     expect(consumer.checkpointIndex).toBe(1)
+  })
+
+  it('deletes nothing if the entries that must stay exceed one batch', async () => {
+    const { wal, dead } = await withLetter({ maxEntryBytes: 4096, maxBatchBytes: 4096 })
+    for (const filler of ['x', 'y']) await dead.append(filler.repeat(3000), KEY)
+    await wal.deleteKey(KEY.key, 'erased')
+    await expect(send(wal, dead).running).rejects.toThrow(/key 'customer-7' .* do not fit in one batch/)
+    expect(await lettersOf(dead)).toHaveLength(3)
   })
 
   it('neither loses a live letter nor keeps a deleted one after a power loss at any operation', async () => {

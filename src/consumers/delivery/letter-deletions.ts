@@ -2,6 +2,7 @@ import type { Log, Position, ReadableLog } from '../../core/backend.js'
 import { findVersions, isDeletion } from '../../core/deletions.js'
 import { copyEntryOptions } from '../../core/entry.js'
 import { isErased } from '../../core/erased.js'
+import { WalError } from '../../core/errors.js'
 import type { WalInternals } from '../../core/internals.js'
 import { DELETION_HEADER, SOURCE_LOG_HEADER } from '../../core/letter-headers.js'
 import { formatPosition, parseEntryId } from '../../core/position.js'
@@ -54,7 +55,12 @@ export class LetterDeletions<T> {
       await this.#deleteLetters(key, deletion, last)
       return true
     } catch (error) {
-      if (!['WAL_WRONG_EXPECTED_VERSION', 'WAL_TRUNCATED'].includes(Object(error).code)) throw error
+      const { code } = Object(error)
+      if (code === 'WAL_BATCH_TOO_LARGE' || code === 'WAL_ENTRY_TOO_LARGE') {
+        const message = `The entries of key '${key}' that must stay in ${log.name} do not fit in one batch. Raise the size limits of that log. Or save those entries elsewhere, and delete the key there.`
+        throw new WalError(code, message, { key, cause: error })
+      }
+      if (code !== 'WAL_WRONG_EXPECTED_VERSION' && code !== 'WAL_TRUNCATED') throw error
       await (shared?.catchUp() ?? log.committed(log.lastIndex))
       const now = await versions()
       if (now.first === first && now.last === last) throw error
