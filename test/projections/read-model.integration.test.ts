@@ -1,6 +1,6 @@
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
-import { rmSync } from 'node:fs'
+import { readdirSync, readFileSync, rmSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
@@ -34,6 +34,34 @@ function startWorker(...args: string[]) {
 }
 
 describe('better-sqlite3', () => readModelSuite(path => connect(DRIVERS['better-sqlite3'], path)))
+
+it.each(Object.entries(DRIVERS))('erases rows in compact(), or reports a reader, with %s', async (_name, driver) => {
+  const root = tempDirectory('read-model')
+  const [database, reader] = [connect(driver, join(root, 'view.db')), connect(driver, join(root, 'view.db'))]
+  onTestFinished(() => {
+    for (const each of [database, reader]) each.close()
+    rmSync(root, { recursive: true })
+  })
+  database.exec('PRAGMA journal_mode = WAL; PRAGMA busy_timeout = 0; CREATE TABLE emails (person, email)')
+  await using wal = await openMemoryWal({ encoding: json<string>() })
+  const model = readModel(wal, {
+    database,
+    apply: ({ key, data }) => database.prepare('INSERT INTO emails VALUES (?, ?)').run(key!, data),
+    onDelete: key => database.prepare('DELETE FROM emails WHERE person = ?').run(key),
+  })
+  const isOnDisk = (text: string) => readdirSync(root).some(name => readFileSync(join(root, name)).includes(text))
+
+  for (const key of ['ada', 'bob']) await wal.append(`${key}@example.org`, { key })
+  await model.catchUp()
+  reader.exec('BEGIN; SELECT * FROM emails')
+  await wal.deleteKey('ada', 'erased')
+  await expect(model.compact()).rejects.toMatchObject({ code: 'WAL_TIMEOUT' })
+  expect(isOnDisk('ada@')).toBe(true)
+
+  reader.exec('COMMIT')
+  await model.compact()
+  expect([isOnDisk('ada@'), isOnDisk('bob@')]).toEqual([false, true])
+})
 
 it('runs no query of Drizzle that lacks run()', async () => {
   const load = createRequire(DRIVERS['better-sqlite3'])

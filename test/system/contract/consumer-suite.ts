@@ -29,6 +29,31 @@ export function consumerSuite(createFixture: FixtureFactory): void {
       expect(seen).toEqual(['"two"', '3'])
     })
 
+    test('delete the dead letters of a deleted key, and keep its other entries in that log', async () => {
+      const [wal, deadLetter] = [
+        await createFixture().openAs(json<string>()),
+        await createFixture().openAs(json<string>()),
+      ]
+      const consumer = wal.consumer('mail')
+      const refuse = async (entries: readonly { data: string }[]) => {
+        if (entries.some(({ data }) => data === 'waiting')) await wal.deleteKey('a', 'erased')
+        if (entries.some(({ data }) => data !== 'erased')) throw new Error('refused')
+      }
+      const running = consumer.run(refuse, { deadLetter })
+      const lettersOf = async (key: string) => (await deadLetter.replay({ key }).toArray()).map(({ data }) => data)
+
+      await deadLetter.append('foreign', { key: 'a' })
+      await wal.appendEntries(['a', 'b'].map(key => ({ key, data: 'old' })))
+      await consumer.waitForCaughtUp()
+      expect([await lettersOf('a'), await lettersOf('b')]).toEqual([['foreign', 'old'], ['old']])
+
+      await wal.deleteKey('b', 'erased')
+      await consumer.waitForCaughtUp()
+      await consumer.waitForProcessed((await wal.append('waiting', { key: 'a' })) + 1)
+      await Promise.all([consumer.drain(), running])
+      expect([await lettersOf('a'), await lettersOf('b')]).toEqual([['foreign'], []])
+    })
+
     test.each([
       [{}, [1, 7]],
       [{ chunkMaxEntries: 3 }, [1, 3, 6, 7]],

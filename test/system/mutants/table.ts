@@ -7,6 +7,7 @@ import { COMPACTION } from './tables/compaction.js'
 import { COMPRESSION } from './tables/compression.js'
 import { CONSUMERS } from './tables/consumers.js'
 import { DELIVERY } from './tables/delivery.js'
+import { ERASURE } from './tables/erasure.js'
 import { FAST_ROUTES } from './tables/fast-routes.js'
 import { FILE_SYSTEM } from './tables/file-system.js'
 import { INTEGRITY } from './tables/integrity.js'
@@ -34,6 +35,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...CONSUMERS,
   ...PROJECTIONS,
   ...DELIVERY,
+  ...ERASURE,
   ...INTEGRITY,
   ...FAST_ROUTES,
   ...FILE_SYSTEM,
