@@ -133,7 +133,7 @@ export async function reclaim<In, Out extends In>(wal: Wal<Out, In>, merge: Merg
   const middle = (firstIndex + committedIndex) / 2
   if (isHeld || wal.consumers().some(({ checkpointIndex }) => checkpointIndex < middle)) return
 
-  if (oldest.version! > (oldest.firstVersion ?? 1))
+  if (oldest.version! > 1 && oldest.firstVersion === undefined)
     throw new Error(
       `reclaim() cannot move the key '${oldest.key}', whose first entries were truncated. Replace or delete it`,
     )
