@@ -76,17 +76,38 @@ export function collectionMembers(value: object): Iterable<unknown> | undefined 
   return types.isSet(value) ? value : undefined
 }
 
-/**
- * Walks a value in the order of v8.serialize(). Like that, it enters an object only the first time that it meets it, so
- * a cycle is not deep. `membersOf` sees every object that is not plain, however deep it is.
- */
+/** A cycle is not deep. `membersOf` sees every object that is not plain, however deep it is. */
 export function isValueTooDeep(data: unknown, membersOf: MembersOf = collectionMembers): boolean {
+  return isObject(data) && countDown(data, MAX_DEPTH, membersOf) < 0 && walk(data, membersOf)
+}
+
+export function isObject(value: unknown): value is object {
+  return typeof value === 'object' && value !== null
+}
+
+/** Most values have too few containers to be deep, which this finds out without allocating. It stops below zero. */
+function countDown(value: object, allowed: number, membersOf: MembersOf): number {
+  let left = allowed - 1
+  if (!Array.isArray(value) && isPlainObject(value)) {
+    for (const key in value) {
+      const member = value[key]
+      if (left >= 0 && isObject(member)) left = countDown(member, left, membersOf)
+    }
+  } else {
+    for (const member of membersOf(value) ?? [])
+      if (left >= 0 && isObject(member)) left = countDown(member, left, membersOf)
+  }
+  return left
+}
+
+/** Keeps the order of v8.serialize(). Like that, it enters an object only the first time that it meets it. */
+function walk(data: unknown, membersOf: MembersOf): boolean {
   let isTooDeep = false
-  let visited: Set<object> | undefined
+  const visited = new Set<object>()
   const pending: object[] = []
   const depths: number[] = []
   const enqueue = (member: unknown, depth: number) => {
-    if (typeof member !== 'object' || member === null) return
+    if (!isObject(member)) return
     pending.push(member)
     depths.push(depth)
   }
@@ -95,7 +116,7 @@ export function isValueTooDeep(data: unknown, membersOf: MembersOf = collectionM
   while (pending.length > 0) {
     const value = pending.pop()!
     const depth = depths.pop()!
-    if (visited?.has(value)) continue
+    if (visited.has(value)) continue
 
     const first = pending.length
     if (isPlainObject(value)) {
@@ -110,7 +131,6 @@ export function isValueTooDeep(data: unknown, membersOf: MembersOf = collectionM
 
     // Only an object that contains others can be part of a cycle. Most contain none, and recording them would be slow.
     if (pending.length === first) continue
-    visited ??= new Set()
     visited.add(value)
     reverseFrom(pending, first)
   }

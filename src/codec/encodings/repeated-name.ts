@@ -1,4 +1,4 @@
-import { closingQuote } from '../../core/depth.js'
+import { closingQuote, isObject } from '../../core/depth.js'
 
 const QUOTE = 0x22
 const SPACE = 0x20
@@ -8,21 +8,23 @@ const SPACE = 0x20
  * fewer properties than the text has names. `json` must be valid and not too deep.
  */
 export function repeatsName(json: string, value: unknown): boolean {
+  if (!isObject(value)) return false
   const properties = countProperties(value)
   return countPossibleNames(json) > properties && countNames(json) > properties
 }
 
-function countProperties(value: unknown): number {
-  if (typeof value !== 'object' || value === null) return 0
-
+function countProperties(container: object): number {
   let count = 0
-  if (Array.isArray(value)) {
-    for (const element of value) count += countProperties(element)
-  } else {
-    for (const name in value) {
-      // biome-ignore lint/suspicious/noPrototypeBuiltins: V8 removes this form from a for-in loop, but not Object.hasOwn().
-      if (Object.prototype.hasOwnProperty.call(value, name)) count += 1 + countProperties(value[name as never])
-    }
+  if (Array.isArray(container)) {
+    for (const element of container) if (isObject(element)) count += countProperties(element)
+    return count
+  }
+
+  for (const name in container) {
+    // biome-ignore lint/suspicious/noPrototypeBuiltins: V8 removes this form from a for-in loop, but not Object.hasOwn().
+    if (!Object.prototype.hasOwnProperty.call(container, name)) continue
+    const member: unknown = container[name as never]
+    count += isObject(member) ? 1 + countProperties(member) : 1
   }
   return count
 }
