@@ -1,5 +1,5 @@
 /* Whatever fits a log fits its dead letter, because the headers that we add do not count toward the size of an entry. */
-import { HEADERS_PREFIX_BYTES } from './entry.js'
+import { FIRST_VERSION_BYTES, HEADERS_PREFIX_BYTES } from './entry.js'
 
 /** Marks the dead letter of a `deleteKey()` entry. It is never deleted, because the sink has yet to learn of it. */
 export const DELETION_HEADER = 'walrus-deletion'
@@ -16,7 +16,8 @@ export const LETTER_HEADERS: readonly string[] = [
 ]
 
 /** Without the error's message, the headers take at most about 380 bytes. */
-export const MAX_UNCOUNTED_BYTES = 512
+export const MAX_LETTER_HEADER_BYTES = 512
+export const MAX_UNCOUNTED_BYTES: number = MAX_LETTER_HEADER_BYTES + FIRST_VERSION_BYTES
 
 /** The stored size of the headers of a dead letter among `headers`. */
 export function letterHeaderBytes(headers: Readonly<Record<string, string>> = {}): number {
@@ -26,8 +27,10 @@ export function letterHeaderBytes(headers: Readonly<Record<string, string>> = {}
 
 /**
  * By how much an entry may exceed a size limit. It follows from the names of the headers, so that it also holds for a
- * letter that is sent to the owner of a shared log, or copied.
+ * letter that is sent to the owner of a shared log, or copied. A letter that outlives the deletion of its key is
+ * appended again with `deletes`, which must not make it too large either.
  */
-export function uncountedBytes(headers: Readonly<Record<string, string>> | undefined): number {
-  return Math.min(MAX_UNCOUNTED_BYTES, letterHeaderBytes(headers))
+export function uncountedBytes(headers: Readonly<Record<string, string>> | undefined, deletes: boolean): number {
+  const bytes = Math.min(MAX_LETTER_HEADER_BYTES, letterHeaderBytes(headers))
+  return bytes > 0 && deletes ? bytes + FIRST_VERSION_BYTES : bytes
 }

@@ -7,7 +7,7 @@ import {
   DELETION_HEADER,
   LETTER_HEADERS,
   letterHeaderBytes,
-  MAX_UNCOUNTED_BYTES,
+  MAX_LETTER_HEADER_BYTES,
   SOURCE_LOG_HEADER,
 } from '../../core/letter-headers.js'
 import { entryIdAt } from '../../core/position.js'
@@ -167,7 +167,7 @@ export class DeadLetters<T> {
 /** Adds only what does not count toward the size of the letter, which then fits wherever the entry does. */
 function briefHeaders({ headers = {} }: Entry<Buffer>, added: { 'walrus-error': string }): Record<string, string> {
   const brief = { ...added }
-  while (letterHeaderBytes(brief) > MAX_UNCOUNTED_BYTES)
+  while (letterHeaderBytes(brief) > MAX_LETTER_HEADER_BYTES)
     brief['walrus-error'] = brief['walrus-error'].slice(0, -10).toWellFormed()
 
   const others = Object.entries(headers).filter(([name]) => !LETTER_HEADERS.includes(name))
