@@ -13,6 +13,7 @@ import { LONG_DELAY } from '../lib/programs/alerts.mjs'
 import { SILENCE_MS } from '../lib/programs/devices.mjs'
 import { GRACE_MS, HOUR_MS, hourOf, monthOf, PRICES, QUOTA } from '../lib/programs/metering.mjs'
 import { openSqlite } from '../lib/stores.mjs'
+import { timers } from './timers.mjs'
 
 const MAIN = fileURLToPath(new URL('../lib/programs/main.mjs', import.meta.url))
 
@@ -222,4 +223,5 @@ export const state = [
   ...cpuAndMemory(alerts, 'Alerts over 100,000 keys, where SQLite reads the same log'),
   ...cpuAndMemory(devices, 'Monitor 20,000 devices, where SQLite needs no input log'),
   ...cpuAndMemory(metering, 'Meter usage with frequent sweeps, where SQLite needs no input log'),
+  timers,
 ]
