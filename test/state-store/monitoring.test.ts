@@ -77,6 +77,22 @@ it('fails health() after a refused process(), until that name starts', async () 
   expect([health(store).ok, health(input).ok]).toEqual([true, true])
 })
 
+it('counts a held store.compact() as completed only if it finishes the previous one', async () => {
+  const { store, input, changelog } = await setUp()
+  await input.deleteKey('k', 0)
+  await catchUp(store, input, count, { onDelete: () => undefined })
+  const holder = changelog.consumer('holder')
+  await holder.checkpoint(0)
+  const isCompletedAfterChange = async () => {
+    await store.update(increment)
+    expect((await store.compact()).heldBy).toEqual(["consumer 'holder'"])
+    return /^walrus_compaction_timestamp_seconds\{.*\} [1-9]/m.test(await metricsOf(changelog))
+  }
+  expect([await isCompletedAfterChange(), await isCompletedAfterChange()]).toEqual([false, false])
+  await holder.checkpoint(changelog.lastIndex)
+  expect(await isCompletedAfterChange()).toBe(true)
+})
+
 it('expects store.compact() once onDelete has run, also after a restart', async () => {
   const { store, input, changelog, output } = await setUp(1)
   const compactedAt = async () =>
