@@ -3,7 +3,6 @@ import { internalsOf, STATE_STORE_NAME } from '../core/internals.js'
 import type { Changelog } from './changelog.js'
 import type { Output } from './output.js'
 import { FIRST_MARK, isMark, itemOf, type Mark, parseRecord, sizeOfMark } from './records.js'
-import { SortedMap } from './sorted-map.js'
 import { type KeyedItem, State } from './state.js'
 import { type Item, sizeOf } from './value.js'
 
@@ -72,7 +71,7 @@ async function readState({ wal }: Changelog, { index, mark }: StoredMark, skipGa
   if (mark.from < wal.firstIndex && !skipGaps) throw lostHead(wal.directory, mark.from, wal.firstIndex)
 
   const state = new State()
-  const uncommittedKeys = new SortedMap<true>()
+  const uncommittedKeys = new Set<string>()
   let loggedSize = 0
   let foreignEntries = 0
   for await (const entry of wal.replay({ from: Math.max(mark.from, wal.firstIndex), skipGaps })) {
@@ -86,14 +85,14 @@ async function readState({ wal }: Changelog, { index, mark }: StoredMark, skipGa
         const [key, item] = [change[0], itemOf(change)]
         loggedSize += sizeOf(key, item)
         if (entry.index < index) state.put(key, item)
-        else if (!isSameItem(item, state.get(key))) uncommittedKeys.put(key, true)
+        else if (!isSameItem(item, state.get(key))) uncommittedKeys.add(key)
       }
     }
   }
   if (foreignEntries > 0)
     internalsOf(wal)!.logger?.warn({ log: wal.directory, foreignEntries }, 'ignored foreign entries in a changelog')
 
-  return { state, loggedSize, undo: Array.from(uncommittedKeys, ([key]): KeyedItem => [key, state.get(key)]) }
+  return { state, loggedSize, undo: Array.from(uncommittedKeys, (key): KeyedItem => [key, state.get(key)]) }
 }
 
 /**

@@ -1,114 +1,114 @@
 import { bisect } from '../util/arrays.js'
 import type { Span } from './range.js'
 
-/** Bounds the work of one call: sorting or splitting a block takes about a millisecond. */
-const MAX_BLOCK_KEYS = 2048
+/** Bounds the work of one call: sorting or splitting a block takes less than a millisecond. */
+const MAX_BLOCK_KEYS = 512
 /** A block that is not sorted is split at the median of every nth key. */
-const SAMPLE_STRIDE = 64
+const SAMPLE_STRIDE = 32
 
-interface Block<Value> {
+interface Keyed {
+  readonly key: string
+}
+
+interface Block<Member> {
   /** No key of this block is lower, and every key of an earlier block is. */
   start: string
-  readonly values: Map<string, Value>
+  readonly members: Map<string, Member>
   /** Set by the first ordered read of the block, so that keys which nobody reads in order are never sorted. */
-  sortedKeys: string[] | undefined
+  sorted: Member[] | undefined
 }
 
 /**
- * A map with ordered reads, like a B+ tree of two levels whose leaves are hash tables. One `Map` for all keys would stop
- * the process each time it grows, would hold at most 2^24 of them, and would need a sort of all for an ordered read.
+ * Objects by their key, with ordered reads. It is a B+ tree of two levels, whose leaves are hash tables. One `Map` for all
+ * keys would stop the process each time it grows, hold at most 2^24 of them, and need a sort of all for an ordered read.
  */
-export class SortedMap<Value> {
+export class SortedMap<Member extends Keyed> {
   /** In ascending order. The first starts at ''. A block is empty only if it is the only one. */
-  readonly #blocks: Block<Value>[] = [{ start: '', values: new Map(), sortedKeys: undefined }]
+  readonly #blocks: Block<Member>[] = [{ start: '', members: new Map(), sorted: undefined }]
+  /** The last search. A step usually sets the key that it has just read. */
+  #recentKey: string | undefined
+  #recentBlock = 0
 
-  get isEmpty(): boolean {
-    return this.#blocks[0]!.values.size === 0
+  get(key: string): Member | undefined {
+    return this.#blocks[this.#blockOf(key)]!.members.get(key)
   }
 
-  get(key: string): Value | undefined {
-    return this.#blocks[this.#blockOf(key)]!.values.get(key)
+  /** The key must not be in the map. */
+  add(member: Member): void {
+    const at = this.#blockOf(member.key)
+    const { members, sorted } = this.#blocks[at]!
+    members.set(member.key, member)
+    sorted?.splice(countBelow(sorted, member.key), 0, member)
+    if (members.size === MAX_BLOCK_KEYS) this.#split(at)
   }
 
-  /** Sets the key, or deletes it if `value` is undefined. Returns the value that it had. */
-  put(key: string, value: Value | undefined): Value | undefined {
+  /** The key must be in the map. */
+  delete(key: string): void {
     const at = this.#blockOf(key)
-    const { values, sortedKeys } = this.#blocks[at]!
-    const previous = values.get(key)
-    if (value !== undefined) {
-      values.set(key, value)
-      if (previous !== undefined) return previous
-      sortedKeys?.splice(countBelow(sortedKeys, key), 0, key)
-      if (values.size === MAX_BLOCK_KEYS) this.#split(at)
-    } else if (previous !== undefined) {
-      values.delete(key)
-      sortedKeys?.splice(countBelow(sortedKeys, key), 1)
-      if (values.size === 0) this.#remove(at)
-    }
-    return previous
+    const { members, sorted } = this.#blocks[at]!
+    members.delete(key)
+    sorted?.splice(countBelow(sorted, key), 1)
+    if (members.size === 0 && this.#blocks.length > 1) this.#remove(at)
   }
 
-  /** Visits the keys of the span in order, until `visit` returns false. It must not change the map. */
-  forEach({ start, end, reverse }: Span, visit: (key: string, value: Value) => boolean): void {
+  /** Visits the members in the span in order, until `visit` returns false. It must not change the map. */
+  forEach({ start, end, reverse }: Span, visit: (member: Member) => boolean): void {
     const first = this.#blockOf(start)
     const last = end === undefined ? this.#blocks.length - 1 : this.#blockOf(end)
     for (let n = 0; n <= last - first; n++) {
       const block = this.#blocks[reverse ? last - n : first + n]!
-      block.sortedKeys ??= [...block.values.keys()].sort()
-      const { sortedKeys, values } = block
-      const low = countBelow(sortedKeys, start)
-      const high = end === undefined ? sortedKeys.length : countBelow(sortedKeys, end)
-      for (let i = 0; i < high - low; i++) {
-        const key = sortedKeys[reverse ? high - 1 - i : low + i]!
-        if (!visit(key, values.get(key)!)) return
-      }
+      block.sorted ??= [...block.members.values()].sort(byKey)
+      const { sorted } = block
+      const low = countBelow(sorted, start)
+      const high = end === undefined ? sorted.length : countBelow(sorted, end)
+      for (let i = 0; i < high - low; i++) if (!visit(sorted[reverse ? high - 1 - i : low + i]!)) return
     }
   }
 
-  /** In no particular order. The map must not change meanwhile. */
-  *[Symbol.iterator](): Generator<[string, Value]> {
-    for (const { values } of this.#blocks) yield* values
-  }
-
-  /** Like the iterator, but the map may change. Every key that it has all the while comes up, with its current value. */
-  *scan(): Generator<[string, Value]> {
+  /** In no particular order. The map may change meanwhile. A member that is added or deleted then may come up or not. */
+  *[Symbol.iterator](): Generator<Member> {
     for (let start: string | undefined = ''; start !== undefined; ) {
       const at = this.#blockOf(start)
-      const keys = [...this.#blocks[at]!.values.keys()]
       start = this.#blocks[at + 1]?.start
-      for (const key of keys) {
-        const value = this.get(key)
-        if (value !== undefined) yield [key, value]
-      }
+      yield* [...this.#blocks[at]!.members.values()]
     }
   }
 
-  /** Most maps have one block, and this runs for every get() and set() of a step. */
   #blockOf(key: string): number {
     const blocks = this.#blocks
-    return blocks.length === 1 ? 0 : bisect(1, blocks.length, at => blocks[at]!.start > key) - 1
+    if (blocks.length === 1) return 0
+    if (key !== this.#recentKey) {
+      this.#recentKey = key
+      this.#recentBlock = bisect(1, blocks.length, at => blocks[at]!.start > key) - 1
+    }
+    return this.#recentBlock
   }
 
   #split(at: number): void {
-    const { values, sortedKeys } = this.#blocks[at]!
-    const sample = sortedKeys ?? [...values.keys()].filter((_, i) => i % SAMPLE_STRIDE === 0).sort()
+    const { members, sorted } = this.#blocks[at]!
+    const sample = sorted ?? [...members.values()].filter((_, i) => i % SAMPLE_STRIDE === 0).sort(byKey)
     const middle = sample.length >> 1
-    const upper = { start: sample[middle]!, values: new Map<string, Value>(), sortedKeys: sortedKeys?.splice(middle) }
-    values.forEach((value, key) => {
+    const upper = { start: sample[middle]!.key, members: new Map<string, Member>(), sorted: sorted?.splice(middle) }
+    members.forEach((member, key) => {
       if (key < upper.start) return
-      upper.values.set(key, value)
-      values.delete(key)
+      upper.members.set(key, member)
+      members.delete(key)
     })
     this.#blocks.splice(at + 1, 0, upper)
+    this.#recentKey = undefined
   }
 
   #remove(at: number): void {
-    if (this.#blocks.length === 1) return
     this.#blocks.splice(at, 1)
     this.#blocks[0]!.start = ''
+    this.#recentKey = undefined
   }
 }
 
-function countBelow(sortedKeys: readonly string[], key: string): number {
-  return bisect(0, sortedKeys.length, i => sortedKeys[i]! >= key)
+function byKey(a: Keyed, b: Keyed): number {
+  return a.key < b.key ? -1 : 1
+}
+
+function countBelow(sorted: readonly Keyed[], key: string): number {
+  return bisect(0, sorted.length, i => sorted[i]!.key >= key)
 }

@@ -5,35 +5,61 @@ import type { Item } from './value.js'
 /** A key and its item, which is undefined if the key is deleted. */
 export type KeyedItem = readonly [key: string, item: Item | undefined]
 
+/** Overwritten in place, so that a new value costs the map no work. The value is undefined once it has left the map. */
+interface Cell {
+  readonly key: string
+  value: unknown
+  size: number
+}
+
 interface Change {
+  readonly key: string
   readonly before: Item | undefined
   after: Item | undefined
 }
 
-/** What one or more transactions have changed. A key that is back at its first item is no longer listed. */
+/** What one or more transactions have changed. A key that was added and deleted again is not listed. */
 export class Changes {
-  #byKey = new SortedMap<Change>()
+  #byKey = new Map<string, Change>()
+  /** Built by the first ordered read after a change. */
+  #sorted: SortedMap<Change> | undefined
 
-  get byKey(): Omit<SortedMap<Readonly<Change>>, 'put'> {
+  get byKey(): ReadonlyMap<string, Readonly<Change>> {
     return this.#byKey
   }
 
+  get sorted(): SortedMap<Readonly<Change>> {
+    if (this.#sorted === undefined) {
+      this.#sorted = new SortedMap()
+      for (const change of this.#byKey.values()) this.#sorted.add(change)
+    }
+    return this.#sorted
+  }
+
+  /** `before` is copied. */
   record(key: string, before: Item | undefined, after: Item | undefined): void {
-    if (before === after) return
+    this.#sorted = undefined
     const change = this.#byKey.get(key)
-    if (change === undefined) this.#byKey.put(key, { before, after })
-    else if (change.before === after) this.#byKey.put(key, undefined)
+    if (after === undefined && (change === undefined ? before : change.before) === undefined) this.#byKey.delete(key)
+    else if (change === undefined) this.#byKey.set(key, { key, before: copyOf(before), after })
     else change.after = after
+  }
+
+  /** The key must have its first item again. */
+  forget(key: string): void {
+    this.#sorted = undefined
+    this.#byKey.delete(key)
   }
 
   /** Adds the changes that directly follow these. `later` must not be used afterward. */
   absorb(later: Changes): void {
-    if (this.#byKey.isEmpty) this.#byKey = later.#byKey
-    else for (const [key, { before, after }] of later.#byKey) this.record(key, before, after)
+    this.#sorted = undefined
+    if (this.#byKey.size === 0) this.#byKey = later.#byKey
+    else for (const { key, before, after } of later.#byKey.values()) this.record(key, before, after)
   }
 
-  *items(side: keyof Change): Generator<KeyedItem> {
-    for (const [key, change] of this.#byKey) yield [key, change[side]]
+  *items(side: 'before' | 'after'): Generator<KeyedItem> {
+    for (const change of this.#byKey.values()) yield [change.key, change[side]]
   }
 }
 
@@ -42,7 +68,7 @@ export class Changes {
  * are committed, the reads of the store get the items that those have replaced, as from the undo log of a database.
  */
 export class State {
-  readonly #items = new SortedMap<Item>()
+  readonly #cells = new SortedMap<Cell>()
   /** Oldest first. */
   #uncommitted: Changes[] = []
   #size = 0
@@ -54,24 +80,33 @@ export class State {
 
   // ---- the latest state, for transactions
 
+  /** The next put() of the key changes the result. */
   get(key: string): Item | undefined {
-    return this.#items.get(key)
+    return this.#cells.get(key)
   }
 
   entries(query: Query): [string, unknown][] {
-    return select(this.#items, query, (_key, item) => item)
+    return select(this.#cells, query, cell => cell)
   }
 
-  /** Returns the item that the key had. */
-  put(key: string, item: Item | undefined): Item | undefined {
-    const replaced = this.#items.put(key, item)
-    this.#size += (item?.size ?? 0) - (replaced?.size ?? 0)
-    return replaced
+  /** Sets the key, or deletes it if `item` is undefined. */
+  put(key: string, item: Item | undefined, changes?: Changes): void {
+    const cell = this.#cells.get(key)
+    changes?.record(key, cell, item)
+    this.#size += (item?.size ?? 0) - (cell?.size ?? 0)
+    if (cell === undefined) {
+      if (item !== undefined) this.#cells.add({ key, value: item.value, size: item.size })
+      return
+    }
+
+    cell.value = item?.value
+    if (item === undefined) this.#cells.delete(key)
+    else cell.size = item.size
   }
 
-  /** See `SortedMap.scan`. */
-  scan(): Iterator<KeyedItem> {
-    return this.#items.scan()
+  /** The state may change meanwhile. Every key that it has all the while comes up, and each item is current when it does. */
+  *scan(): Generator<KeyedItem> {
+    for (const cell of this.#cells) if (cell.value !== undefined) yield [cell.key, cell]
   }
 
   // ---- the committed state, for the store
@@ -94,13 +129,14 @@ export class State {
 
   getCommitted(key: string): Item | undefined {
     const change = this.#oldestChange(key)
-    return change === undefined ? this.#items.get(key) : change.before
+    return change === undefined ? this.#cells.get(key) : change.before
   }
 
   committedEntries(query: Query): [string, unknown][] {
-    const unchanged = select(this.#items, query, (key, item) => (this.#oldestChange(key) ? undefined : item))
-    const replaced = this.#uncommitted.flatMap(({ byKey }) =>
-      select(byKey, query, (key, change) => (change === this.#oldestChange(key) ? change.before : undefined)),
+    if (this.#uncommitted.length === 0) return this.entries(query)
+    const unchanged = select(this.#cells, query, cell => (this.#oldestChange(cell.key) ? undefined : cell))
+    const replaced = this.#uncommitted.flatMap(({ sorted }) =>
+      select(sorted, query, change => (change === this.#oldestChange(change.key) ? change.before : undefined)),
     )
     if (replaced.length === 0) return unchanged
     return unchanged
@@ -118,17 +154,21 @@ export class State {
   }
 }
 
+export function copyOf(item: Item | undefined): Item | undefined {
+  return item && { value: item.value, size: item.size }
+}
+
 /** Returns the keys of the query for which `itemOf` has an item, with its value. */
-function select<Value>(
-  map: Pick<SortedMap<Value>, 'forEach'>,
+function select<Member extends { readonly key: string }>(
+  map: SortedMap<Member>,
   query: Query,
-  itemOf: (key: string, value: Value) => Item | undefined,
+  itemOf: (member: Member) => Item | undefined,
 ): [string, unknown][] {
   const entries: [string, unknown][] = []
   if (query.limit === 0) return entries
-  map.forEach(query, (key, value) => {
-    const item = itemOf(key, value)
-    if (item !== undefined) entries.push([key, item.value])
+  map.forEach(query, member => {
+    const item = itemOf(member)
+    if (item !== undefined) entries.push([member.key, item.value])
     return entries.length < query.limit
   })
   return entries

@@ -2,7 +2,6 @@ import fc from 'fast-check'
 import { expect, it, vi } from 'vitest'
 import type { KeyRange } from '../../src/index.js'
 import { toQuery } from '../../src/state-store/range.js'
-import { SortedMap } from '../../src/state-store/sorted-map.js'
 import { Changes, State } from '../../src/state-store/state.js'
 import { until, walError } from '../helpers/waiting.js'
 import { setUp, upTo } from './helpers.js'
@@ -32,7 +31,7 @@ it('reads ranges of the latest and of the committed state like a sorted array', 
       if (number > 0) state.hide(changes)
       for (const [key, value, range] of steps) {
         const item = value === undefined ? undefined : { value, size: 1 }
-        changes.record(key, state.put(key, item), item)
+        state.put(key, item, changes)
         if (value === undefined) latest.delete(key)
         else latest.set(key, value)
         expect(state.entries(toQuery('', range))).toEqual(select(latest, range))
@@ -47,34 +46,35 @@ it('reads ranges of the latest and of the committed state like a sorted array', 
 const scattered = (count: number) => upTo(count).map(number => String((number * 7919) % 10_007))
 
 it('keeps the order while blocks split and disappear', () => {
-  const [map, model] = [new SortedMap<number>(), new Map<string, number>()]
+  const [state, model] = [new State(), new Map<string, number>()]
   const all = scattered(10_000)
-  // Fills the map, empties it, and starts again. The first blocks split before anything has sorted them.
+  // Fills the state, empties it, and starts again. The first blocks split before anything has sorted them.
   for (const [step, key] of [...all, ...all.toSorted(), ...all.slice(0, 100)].entries()) {
-    const previous = model.get(key)
+    expect(state.get(key)?.value).toBe(model.get(key))
     if (!model.delete(key)) model.set(key, step)
-    expect(map.put(key, model.get(key))).toBe(previous)
+    state.put(key, model.has(key) ? { value: step, size: 1 } : undefined)
+    expect(state.get(key)?.value).toBe(model.get(key))
     if (step < 5000 || step % 397 !== 0) continue
 
     const range = { gte: key.slice(0, step % 3), lt: step % 5 === 0 ? undefined : '77', reverse: step % 2 === 0 }
-    const found: [string, number][] = []
-    map.forEach(toQuery('', range), (...entry) => found.push(entry) > 0)
-    expect(found.join()).toBe(select(model, range).join())
+    expect(state.entries(toQuery('', range)).join()).toBe(select(model, range).join())
   }
-  expect(new Map(map)).toEqual(model)
+  expect(state.size).toBe(model.size)
 })
 
 it('scans every key that stays, with its current value, while blocks split and disappear', () => {
-  const map = new SortedMap<string>()
+  const state = new State()
   const all = scattered(10_000)
-  for (const key of all) map.put(key, 'old')
-  const seen = new Map<string, string>()
-  for (const [key, value] of map.scan()) {
-    seen.set(key, value)
+  const [old, fresh] = ['old', 'new'].map(value => ({ value, size: 1 }))
+  for (const key of all) state.put(key, old)
+  const seen = new Map<string, unknown>()
+  for (const [key, item] of state.scan()) {
+    seen.set(key, item!.value)
     if (seen.size !== 10) continue
-    for (const each of all) map.put(each, each < '5' ? undefined : 'new')
-    for (const each of all) if (each >= '5') map.put(`${each}+`, 'new')
+    for (const each of all) state.put(each, each < '5' ? undefined : fresh)
+    for (const each of all) if (each >= '5') state.put(`${each}+`, fresh)
   }
+  expect([...seen.keys()].filter(key => key < '5')).toHaveLength(10)
   expect(all.filter(key => key >= '5' && seen.get(key) !== 'new')).toEqual([])
 })
 
@@ -86,7 +86,7 @@ it('sorts only a bounded part of the keys for a first read', async () => {
   const sorted = sort.mock.contexts.flat().length
   sort.mockRestore()
   expect(first).toEqual(['due/1', 'due/10'])
-  expect(sorted).toBeLessThan(2500)
+  expect(sorted).toBeLessThan(1500)
 })
 
 it('gives tx its own changes, and the store only the committed ones', async () => {

@@ -109,8 +109,8 @@ export const STATE_STORE: readonly Mutant[] = [
   {
     name: 'a state store keeps the changes of a failed step',
     file: 'src/state-store/transaction.ts',
-    from: 'for (const [key, item] of replaced.reverse()) this.#put(key, item)',
-    to: '',
+    from: 'of replaced.reverse()',
+    to: 'of replaced.slice(0, 0)',
     suites: ['test/state-store/on-error.test.ts'],
   },
   {
