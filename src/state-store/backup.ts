@@ -23,9 +23,6 @@ interface Store {
 /** A log, and the name of its directory in the backup. */
 type Source = readonly [name: string, log: Wal<unknown>]
 
-/** A store with a new input each day has many names that have finished. */
-const MAX_LISTED_NAMES = 5
-
 /**
  * Copies the logs of a store so that they can be restored together.
  *
@@ -42,12 +39,13 @@ export async function backUpStore(store: Store, directory: string, signal?: Abor
     await assertTargetAbsent(fs, target)
     await fs.createDirectory(staging)
     const sources = sourcesOf(store)
+    const warnings = missingInputs(store)
     const reports = await copyAll(sources, staging, store.pause, signal)
     await renameDirectory(fs, staging, target)
     await fs.syncDirectory(dirname(target))
 
     // The changelog's own warning asks for this very call.
-    reports[0]!.warnings = missingInputs(store)
+    reports[0]!.warnings = warnings
     return reports.map((report, i) => ({ ...report, directory: absolutePath(`${target}/${sources[i]![0]}`, fs) }))
   } catch (error) {
     await removeTree(fs, staging).catch(() => undefined)
@@ -63,19 +61,17 @@ function sourcesOf({ committer: { changelog, output }, inputs }: Store): Source[
   return sources
 }
 
+/** A stored name that is not running has usually finished or been renamed, so it is no reason for a warning by itself. */
 function missingInputs({ committer, inputs }: Store): string[] {
-  const all = new Set([...committer.inputs.map(({ name }) => name), ...inputs.keys()])
-  const names = [...all].filter(name => !isWriter(inputs.get(name))).map(name => `'${name}'`)
-  if (names.length === 0) return []
-
-  const more = names.length > MAX_LISTED_NAMES ? ` and ${names.length - MAX_LISTED_NAMES} more` : ''
-  return [
-    `The backup lacks the input of ${names.slice(-MAX_LISTED_NAMES).join(', ')}${more}, because process() has no open writer for it. If a restore will need it, back it up now.`,
-  ]
+  if (inputs.size === 0 && committer.inputs.length > 0)
+    return ['The backup has no input, because process() is not reading one. If a restore needs any, back them up now.']
+  return [...inputs]
+    .filter(([, input]) => !isWriter(input))
+    .map(([name]) => `The backup lacks the input of '${name}', which is a follower or a shared log. Back it up now.`)
 }
 
-function isWriter(wal: ReadableWal<unknown> | undefined): wal is Wal<unknown> {
-  return wal !== undefined && internalsOf(wal)!.log.follower === undefined
+function isWriter(wal: ReadableWal<unknown>): wal is Wal<unknown> {
+  return internalsOf(wal)!.log.follower === undefined
 }
 
 async function copyAll(sources: Source[], staging: string, pause: Store['pause'], signal: AbortSignal | undefined) {

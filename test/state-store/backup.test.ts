@@ -92,11 +92,13 @@ describe('store.backup()', () => {
     await store.close()
 
     const reopened = await storeOn(changelog, output)
-    const lacksJob = [{ warnings: [expect.stringContaining("lacks the input of 'job'")] }, { warnings: [] }]
-    expect(await reopened.backup('/not-started')).toMatchObject(lacksJob)
+    const warningsOf = async (directory: string) => (await reopened.backup(directory)).flatMap(each => each.warnings)
+    expect(await warningsOf('/not-started')).toEqual([expect.stringContaining('has no input')])
+    await catchUp(reopened, input, count, { name: 'renamed', from: 2 })
+    expect(await warningsOf('/renamed')).toEqual([])
     const follower = closeAfterTest(await followWal(input.directory, { fileSystem: disk, encoding: json() }))
     void reopened.process(follower, 'job', count, { directory: '/checkpoints' })
-    expect(await reopened.backup('/follower')).toMatchObject(lacksJob)
+    expect(await warningsOf('/follower')).toEqual([expect.stringContaining("lacks the input of 'job'")])
   })
 })
 
