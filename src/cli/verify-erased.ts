@@ -28,9 +28,14 @@ const OPAQUE_FORMATS: Record<string, [offset: number, signature: string]> = {
   zip: [0, '504b0304'],
   zstd: [0, '28b52ffd'],
   xz: [0, 'fd377a585a00'],
+  bzip2: [4, '314159265359'],
+  lz4: [0, '04224d18'],
+  '7z': [0, '377abcaf271c'],
   tar: [257, '7573746172'],
 }
 const SIGNATURE_BYTES = 512
+/** What one character takes as a Unicode escape that is quoted again. */
+const MAX_ESCAPE_BYTES = 7
 
 export async function run(
   [argument, paths]: [string, string[]],
@@ -59,9 +64,8 @@ export async function run(
 /** The text as UTF-8, as JSON and as V8's two kinds of string, and each in the base64 of an NDJSON log at any alignment. */
 function storedForms(text: string): Buffer[] {
   const quote = (value: string) => JSON.stringify(value).slice(1, -1)
-  // An imported line keeps the escapes that its writer chose.
+  // unescapeJson() cannot see the escapes inside base64, so the most common ones are spelled out.
   const ascii = quote(text).replace(/[^ -~]/g, unit => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`)
-  // JSON in the text of an NDJSON log, or in a string, is quoted twice.
   const texts = [text, quote(text), ascii, quote(quote(text)), quote(ascii)]
   const plain = [...texts.map(form => Buffer.from(form)), Buffer.from(text, 'utf16le')]
   if (Buffer.from(text, 'latin1').toString('latin1') === text) plain.push(Buffer.from(text, 'latin1'))
@@ -71,6 +75,13 @@ function storedForms(text: string): Buffer[] {
   )
   const distinct = new Set([...plain.map(bytes => bytes.toString('latin1')), ...base64])
   return [...distinct].map(form => Buffer.from(form, 'latin1'))
+}
+
+/** An imported line keeps the escapes that its writer chose, and JSON allows one for every character. */
+function unescapeJson(bytes: Buffer): Buffer {
+  if (!bytes.includes('\\')) return bytes
+  const toUtf8 = (escapes: string) => Buffer.from(JSON.parse(`"${escapes}"`)).toString('latin1')
+  return Buffer.from(bytes.toString('latin1').replace(/(?:\\u[\da-fA-F]{4}|\\["\\/bfnrt])+/g, toUtf8), 'latin1')
 }
 
 interface Query {
@@ -116,7 +127,7 @@ class Search {
     } else if (info.isDirectory() && !this.#directories.has(id)) {
       this.#directories.add(id)
       await this.run((await readdir(path)).sort().map(name => join(path, name)))
-    } else if (info.isBlockDevice()) throw new Error('it is a device')
+    } else if (!info.isDirectory() && !info.isSocket()) throw new Error('it is a pipe or a device')
   }
 
   async #hasText(path: string, size: number): Promise<boolean> {
@@ -149,13 +160,16 @@ class Search {
 
   async #scan(chunks: AsyncIterable<Buffer> | Buffer[], checkStart?: (start: Buffer) => void): Promise<boolean> {
     const { needles, signal } = this.#query
-    const overlap = Math.max(...needles.map(({ length }) => length))
+    const overlap = MAX_ESCAPE_BYTES * Math.max(...needles.map(({ length }) => length))
     let window: Buffer = Buffer.alloc(0)
     for await (const chunk of chunks) {
       signal.throwIfAborted()
       if (window.length === 0) checkStart?.(chunk)
       window = Buffer.concat([window.subarray(-overlap), chunk])
-      if (needles.some(needle => window.includes(needle))) return true
+      // JSON in the text of an NDJSON log, or in a string, is quoted twice.
+      const once = unescapeJson(window)
+      for (const bytes of new Set([window, once, unescapeJson(once)]))
+        if (needles.some(needle => bytes.includes(needle))) return true
     }
     return false
   }

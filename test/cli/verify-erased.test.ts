@@ -1,3 +1,4 @@
+import { execFileSync } from 'node:child_process'
 import { mkdirSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
 import { gzipSync } from 'node:zlib'
 import { expect, it } from 'vitest'
@@ -54,6 +55,24 @@ it.each<[string, () => Promise<void>]>([
   expect(await walrus('verify-erased other@example.com log')).toMatchObject({ status: 0, out: '' })
 })
 
+it.each([
+  ['any character', '\\u0041da\\u002Btag/\\u00EB\\uD83D\\uDE00'],
+  ['a slash', 'Ada+tag\\/ë😀'],
+  ['any character, and is quoted again', 'Ada\\\\u002btag\\\\/ë😀'],
+])('finds the text in JSON that escapes %s, also across two reads', async (_what, stored) => {
+  for (const offset of [0, 65_536 - 9, 65_536 - stored.length + 1]) {
+    writeFileSync('file', ' '.repeat(offset) + stored)
+    expect((await walrus('verify-erased Ada+tag/ë😀 file')).status).toBe(3)
+    expect((await walrus('verify-erased Ada-tag/ë😀 file')).status).toBe(0)
+  }
+})
+
+it.skipIf(IS_WINDOWS)('fails for a pipe, which it does not read', async () => {
+  writeFileSync('plain', 'nothing')
+  execFileSync('mkfifo', ['pipe'])
+  expect(await search('plain', 'pipe')).toMatchObject({ status: 1, err: expect.stringContaining('cannot read pipe') })
+})
+
 it('finds a text across two reads, and takes it from standard input', async () => {
   writeFileSync('file', afterBytes(65_536 - 5))
   expect(await walrus('verify-erased - file', `${TEXT}\n`)).toMatchObject({ status: 3, out: 'file\n' })
@@ -97,9 +116,11 @@ it('fails for a container that it cannot open, a missing path, an empty director
   writeFileSync('plain', 'nothing')
   writeFileSync('twice.gz', gzipSync(gzipSync(TEXT.repeat(9))))
   writeFileSync('backup.zip', 'PK\x03\x04')
+  writeFileSync('dump.bz2', 'BZh91AY&SY')
   mkdirSync('empty')
   expect(await statusOf('plain')).toBe(0)
-  for (const path of ['twice.gz', 'backup.zip', 'missing']) expect(await statusOf('plain', path), path).toBe(1)
+  for (const path of ['twice.gz', 'backup.zip', 'dump.bz2', 'missing'])
+    expect(await statusOf('plain', path), path).toBe(1)
   expect(await statusOf('empty')).toBe(1)
   expect((await walrus('verify-erased ada plain')).status).toBe(1)
 })
