@@ -1,13 +1,22 @@
 import { rmSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import { copyWal } from '../../src/admin/index.js'
+import { copyWal, repairWal } from '../../src/admin/index.js'
 import { internalsOf } from '../../src/core/internals.js'
-import { type ConsumerOptions, type Entry, json, type RunOptions, structured, type Wal } from '../../src/index.js'
+import {
+  type ConsumerOptions,
+  type Encoding,
+  type Entry,
+  json,
+  type RunOptions,
+  structured,
+  type Wal,
+} from '../../src/index.js'
 import { shareWal } from '../../src/shared/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { type LogOptions, openLog } from '../helpers/open-log.js'
 import { CAN_SHARE } from '../helpers/platform.js'
+import { flipBit } from '../helpers/small-log.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { until } from '../helpers/waiting.js'
@@ -123,6 +132,50 @@ describe.each(MODES)('the dead letters of a deleted key (%j)', mode => {
     await wal.append('new', { ...KEY, deletes: 'earlier' }).then(mail.done)
     await dead.compact()
     expect((await dead.replay().toArray()).map(({ data }) => data)).toEqual([null])
+  })
+
+  const upcasting = json({ upcast: value => (value as string).trim() })
+  it.each<[string, Encoding<string>]>([
+    ['an upcast', upcasting],
+    [
+      'an encoding around an upcast',
+      { ...upcasting, name: 'wrapped', encode: data => Buffer.from(` ${JSON.stringify(data)}`) },
+    ],
+    ['a custom encoding', { ...encoding, name: 'custom', encode: data => encoding.encode(data.trim()) }],
+  ])('keeps the dead-letter log readable with %s that rejects null', async (_what, encoding) => {
+    const [wal, dead] = [await open(), keep(await openLog(undefined, { encoding }))]
+    const mail = send(wal, dead)
+    await wal.append('old@', KEY).then(mail.done)
+    await wal.append('new', { ...KEY, deletes: 'earlier' }).then(mail.done)
+
+    const received: unknown[] = []
+    await send(dead, async () => {}, { handler: entries => received.push(...entries.map(({ data }) => data)) }).finish()
+    expect(received).toEqual(['old@', null])
+    expect((await dead.replay().toArray()).map(({ data }) => data)).toEqual(['old@', null])
+    expect((await dead.get(2)).data).toBe(null)
+  })
+
+  it('deletes the letter of an entry that has the headers of another letter', async () => {
+    const [wal, dead] = [await open(), await open()]
+    const mail = send(wal, dead)
+    await wal.append('old@', { ...KEY, headers: { 'walrus-deletion': 'true' } }).then(mail.done)
+    await wal.deleteKey(KEY.key, 'erased').then(mail.done)
+    expect(await lettersOf(dead)).toEqual([])
+  })
+
+  it('deletes them although a repair has lost one of them', async () => {
+    const { wal, dead, deadFs } = await withLetter()
+    await wal.appendBatch(['lost@', 'last@'], KEY)
+    await send(wal, dead).finish()
+    const { path } = dead.segments()[0]!
+    await dead.close()
+    flipBit(deadFs, path, deadFs.contents(path).indexOf('lost@'))
+    await repairWal('/log', { strategy: 'salvage', dryRun: false, output: '/repaired', fileSystem: deadFs })
+
+    const repaired = await open({ directory: '/repaired' }, deadFs)
+    await wal.deleteKey(KEY.key, 'erased')
+    await send(wal, repaired).finish()
+    expect(await lettersOf(repaired)).toEqual([])
   })
 
   it('writes nothing and reads no key for deletions of keys without letters', async () => {

@@ -159,17 +159,17 @@ export class DeadLetters<T> {
       ...(stored.key !== undefined && { [SOURCE_LOG_HEADER]: this.#config.state.history.logId }),
       ...(isDeletion(stored) && { [DELETION_HEADER]: 'true' }),
     }
-    const headers = isBrief ? briefHeaders(stored, added) : { ...stored.headers, ...added }
+    // A redelivered entry can have the headers of its earlier letter, which must not decide about this one's deletion.
+    const own = Object.entries(stored.headers ?? {}).filter(([name]) => !LETTER_HEADERS.includes(name))
+    const headers = { ...Object.fromEntries(own), ...(isBrief ? briefHeaders(added) : added) }
     return { ...copyEntryOptions(stored), headers }
   }
 }
 
-/** Adds only what does not count toward the size of the letter, which then fits wherever the entry does. */
-function briefHeaders({ headers = {} }: Entry<Buffer>, added: { 'walrus-error': string }): Record<string, string> {
+/** Keeps only what does not count toward the size of the letter, which then fits wherever the entry does. */
+function briefHeaders(added: { 'walrus-error': string }): Record<string, string> {
   const brief = { ...added }
   while (letterHeaderBytes(brief) > MAX_LETTER_HEADER_BYTES)
     brief['walrus-error'] = brief['walrus-error'].slice(0, -10).toWellFormed()
-
-  const others = Object.entries(headers).filter(([name]) => !LETTER_HEADERS.includes(name))
-  return { ...Object.fromEntries(others), ...brief }
+  return brief
 }

@@ -91,7 +91,9 @@ export class LetterDeletions<T> {
 
   /** Returns undefined if the deletion covers none of the key's letters. */
   #findSurvivors(key: string, deletion: Position): Promise<EntryInput<Uint8Array>[] | undefined> {
-    return withClosing(this.#target.log.cursor({ key, from: 'start', live: false, raw: true }), async cursor => {
+    // A letter that a repair has lost needs neither a deletion nor a copy.
+    const options = { key, from: 'start', live: false, raw: true, skipGaps: true } as const
+    return withClosing(this.#target.log.cursor(options), async cursor => {
       const survivors: EntryInput<Uint8Array>[] = []
       let coversAny = false
       for (let chunk = await cursor.next(); chunk !== undefined; chunk = await cursor.next()) {
@@ -165,12 +167,7 @@ function versionsOf({ keyIndex, firstIndex, committedIndex }: ReadableLog<unknow
   return findVersions(keyIndex, key, { firstIndex, lastIndex: committedIndex })
 }
 
-/** `null` if the encoding can store it, whatever a JSON schema says. Otherwise no bytes. */
-function emptyPayload(encoding: Encoding<never, unknown>): Uint8Array {
-  if (encoding.name === 'json') return Buffer.from('null')
-  try {
-    return encoding.encode(null as never)
-  } catch {
-    return Buffer.alloc(0)
-  }
+/** Either payload is read as `null` if the log's decoder rejects it. */
+function emptyPayload({ name }: Encoding<never, unknown>): Uint8Array {
+  return Buffer.from(name === 'json' ? 'null' : '')
 }
