@@ -15,6 +15,7 @@ import { ViewRun } from './view-run.js'
  *   chunk is halved, down to the one entry or atomic batch that `failedIndex` then names. Nothing is skipped.
  * - Calls of `apply` never overlap, so one that exceeds `handlerTimeoutMs` must still settle. It gets only durable
  *   entries, and whole batches.
+ * - The consumer's filters also apply to deletions. The first one that they hide is logged as an error.
  * - The checkpoint follows what the view has confirmed, and serves retention, `health()` and `waitForProcessed()`.
  *
  * @returns Resolves when `signal` aborts, or the consumer is drained or closed.

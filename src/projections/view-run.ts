@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from 'node:util'
 import type { RunScope } from '../consumers/delivery/run-scope.js'
 import type { ViewReader } from '../consumers/delivery/view-hook.js'
 import { RetryState } from '../consumers/state/retry-state.js'
@@ -32,13 +33,16 @@ export class ViewRun<T> implements ViewReader<T> {
   #target: { readonly text: string | undefined; readonly index: number } | undefined
   /** The failures of readPosition(). */
   readonly #retry = new RetryState()
-  /** How often in a row the view has fallen back to the target of the last seek. */
-  #relapses = 0
+  /**
+   * Set if the last seek went back. Either the server has lost commits, or apply() does not store its position. So the
+   * next `true` counts only once readPosition() shows it, and a view that stays behind is retried and stalls.
+   */
+  #isBehind = false
   /** Cancels the check in flight. */
   #checking: AbortController | undefined
   /** Whether the run itself is using the view, so that the periodic check is left out. */
   #isBusy = false
-  /** Thrown to the run for the last `false`. */
+  /** Thrown to the run for the last answer that must not move the checkpoint. */
   #refusal: WalError | undefined
 
   constructor(scope: RunScope<T>, view: Pick<ProjectOptions<T>, 'readPosition' | 'apply'>) {
@@ -54,15 +58,24 @@ export class ViewRun<T> implements ViewReader<T> {
       this.#checkPeriodically().catch(error => control.fail(error))
     }
 
-    try {
-      return await reader.next()
-    } catch (error) {
-      if (!(error instanceof WalError && error.code === 'WAL_TRUNCATED')) throw error
-      // The view may not be affected: another instance has applied the deleted entries, or none the truncated ones.
-      this.#target = undefined
-      await this.#whileBusy(() => this.#checkUntilAnswered())
-      return reader.next()
+    for (let hasFailed = false; ; hasFailed = true) {
+      try {
+        return await reader.next()
+      } catch (error) {
+        if (!(error instanceof WalError && error.code === 'WAL_TRUNCATED')) throw error
+        // The view may not be affected: another instance has applied the deleted entries, or none the truncated ones.
+        const hasMoved = await this.#seekAgain()
+        if (hasFailed && !hasMoved) throw error
+      }
     }
+  }
+
+  /** Seeks to the view's position even if it is the same as at the last seek. Resolves to whether it differs. */
+  async #seekAgain(): Promise<boolean> {
+    const before = this.#target
+    this.#target = undefined
+    await this.#whileBusy(() => this.#checkUntilAnswered())
+    return !isDeepStrictEqual(before, this.#target)
   }
 
   /** The handler of the run. It throws after `false`, so that the checkpoint stays. */
@@ -82,9 +95,11 @@ export class ViewRun<T> implements ViewReader<T> {
         const message = `apply() must return true if it has stored entries.position, and otherwise false, got ${show(isApplied)}`
         throw control.fail(wrongType(message))
       }
-      if (isApplied) return state.delivery.endRetry(this.#retry)
+      if (isApplied && !this.#isBehind) return state.delivery.endRetry(this.#retry)
 
-      const message = `apply() of '${state.name}' returned false for the position that readPosition() returns (${previousPosition}). Check that both use the same server, and that apply() accepts an empty view if previousPosition is undefined.`
+      const message = isApplied
+        ? `apply() of '${state.name}' returned true, but readPosition() still returns ${previousPosition}. Check that apply() stores entries.position, also for an empty chunk.`
+        : `apply() of '${state.name}' returned false for the position that readPosition() returns (${previousPosition}). Check that both use the same server, and that apply() accepts an empty view if previousPosition is undefined.`
       this.#refusal = new WalError('WAL_MISMATCH', message)
       throw this.#refusal
     })
@@ -157,12 +172,12 @@ export class ViewRun<T> implements ViewReader<T> {
     let position: unknown
     try {
       // A read changes nothing, so nobody has to wait for one that ignores its signal.
-      const answer = Promise.resolve(this.#view.readPosition({ signal }))
-      position = await abortable(abortable(answer, signal), checking.signal)
+      const read = async () => this.#view.readPosition({ signal })
+      // A cancelled read keeps its timeout, or one that hangs would never free its connection.
+      position = await abortable(abortable(read(), signal).finally(dispose), checking.signal)
     } catch (error) {
       return isCancelled() ? 'cancelled' : this.#reportFailure(error, index)
     } finally {
-      dispose?.()
       if (this.#checking === checking) delivery.askedViewAt = undefined
     }
 
@@ -192,20 +207,11 @@ export class ViewRun<T> implements ViewReader<T> {
     // Unlike 'start', the origin fails with WAL_TRUNCATED if the log has lost its first entries.
     const index = text === undefined ? originIndex(epochs) - 1 : state.history.parse(text).index
     const checkpointIndex = state.checkpoint.current?.index ?? 0
-    const isBehind = index < checkpointIndex
-    if (isBehind) state.warn({ index, checkpointIndex }, 'view is behind its checkpoint, applying entries again')
-    this.#relapses = isBehind && index === this.#target?.index ? this.#relapses + 1 : 0
+    this.#isBehind = index < checkpointIndex
+    if (this.#isBehind) state.warn({ index, checkpointIndex }, 'view is behind its checkpoint, applying entries again')
 
     this.#target = { text, index }
     control.seekToView(text === undefined ? { kind: 'index', index: index + 1 } : { kind: 'position', position: text })
-    return this.#relapses === 0 ? 'moved' : this.#reportRelapse(index + 1)
-  }
-
-  /** Without a backoff, an apply() that returns true and stores no position would get the same entries in a tight loop. */
-  #reportRelapse(index: number): Check {
-    const { state, policy } = this.#scope
-    const message = `The view of '${state.name}' is back before entry ${index}, although apply() has returned true since. Unless its server has lost commits, check that apply() stores entries.position, also for an empty chunk.`
-    const error = new WalError('WAL_MISMATCH', message, { index })
-    return policy.retryAnyway({ index, error, attempt: this.#relapses }, 'view has not kept its position, retrying')
+    return 'moved'
   }
 }

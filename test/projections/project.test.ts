@@ -91,6 +91,20 @@ describe('exactness', () => {
     expect([readPosition.mock.calls.length, view.sizes.at(-1), run.consumer.checkpointIndex]).toEqual([2, 1, 11])
   })
 
+  it.each(['handlerTimeoutMs', 'signal'])('still aborts an outdated periodic read: %s', async cause => {
+    const { wal, view, pass } = await projected()
+    const readPosition = vi.fn<ProjectOptions<string>['readPosition']>(view.readPosition)
+    const run = view.start(wal.consumer('view'), { readPosition, handlerTimeoutMs: 100 })
+    await pass(0)
+    readPosition.mockImplementationOnce(never)
+    await pass(3000)
+    await wal.append('e')
+    await run.caughtUp()
+
+    await (cause === 'signal' ? run.stop() : pass(100))
+    expect(readPosition.mock.calls.map(([{ signal }]) => signal.aborted)).toEqual([false, true])
+  })
+
   it('counts a call once that commits after handlerTimeoutMs, and starts no other before it has settled', async () => {
     const { wal, view, pass } = await projected()
     let finish = () => {}
@@ -129,6 +143,22 @@ describe('exactness', () => {
     const view = new ModelView()
     await view.start(wal.consumer('view', { keyPrefix: 'refund/' })).caughtUp()
     expect([view.indexes, view.position]).toEqual([[], await wal.entryId(5)])
+  })
+
+  it.each([
+    ['filter', { filter: ({ index }: { index: number }) => index !== 2 && index !== 4 }, 1],
+    ['filterMetadata', { filterMetadata: ({ index }: { index: number }) => index !== 2 && index !== 4 }, 1],
+    ['keyPrefix', { keyPrefix: 'other/', filterMetadata: () => false }, 0],
+    ['no filter', {}, 0],
+  ])('reports once if a deletion of one of its keys is hidden: %s', async (_, options, count) => {
+    const { logger, lines } = fakeLogger()
+    const wal = await filled(0, { logger })
+    for (const key of ['person/1', 'person/2']) {
+      await wal.append('e', { key })
+      await wal.deleteKey(key, 'erased')
+    }
+    await new ModelView().start(wal.consumer('view', options), { chunkMaxEntries: 1 }).caughtUp()
+    expect(lines.filter(({ message }) => message?.includes('hidden a deletion'))).toHaveLength(count)
   })
 
   it('starts an empty view at the startIndex of the log', async () => {
@@ -254,6 +284,36 @@ describe('errors', () => {
     expect(retries).toEqual([100, 200].map(delayMs => [delayMs, expect.stringContaining('also for an empty chunk')]))
   })
 
+  it('fails health() and keeps the checkpoint until apply() stores its position again', async () => {
+    const { wal, view, pass } = await projected()
+    const apply = vi.fn<typeof view.apply>(async () => true)
+    const consumer = wal.consumer('view', { stallTimeoutMs: 5000 })
+    const run = view.start(consumer, { apply })
+    await wal.append('e')
+    await run.caughtUp()
+    for (let n = 0; n < 4; n++) await pass(3000)
+    expect(health(wal).reasons).toEqual([expect.stringMatching(/stalled.*stores entries.position.*\(entry 11\)/)])
+    expect(consumer.checkpointIndex).toBe(10)
+
+    apply.mockImplementation(view.apply)
+    await pass(1)
+    await run.caughtUp()
+    expect([health(wal).reasons, view.indexes]).toEqual([[], range(1, 11)])
+  })
+
+  it('neither retries nor stalls if the server loses the same commits twice', async () => {
+    const { wal, view, pass, lines } = await projected()
+    view.start(wal.consumer('view', { stallTimeoutMs: 100 }))
+    await pass(0)
+    for (let n = 0; n < 2; n++) {
+      view.loseCommits()
+      await pass(3000)
+      await until(() => wal.consumers()[0]!.checkpointIndex === 10)
+    }
+    await pass(100)
+    expect([health(wal).reasons, view.indexes, lines.filter(({ err }) => err)]).toEqual([[], range(1, 10), []])
+  })
+
   it.each([undefined, 1, 'OK'])('rejects at once if apply() returns %j', async result => {
     const wal = await withBatches(1, 1)
     const apply = vi.fn(async () => result as never)
@@ -355,6 +415,19 @@ describe('history', () => {
     answer.resolve(null)
     await slow.caughtUp()
     expect(view.indexes).toEqual(range(1, 5))
+  })
+
+  it('continues if another instance overtakes it twice, and the entries are deleted each time', async () => {
+    const wal = await filled(0)
+    await appendEach(wal, 6)
+    const view = new ModelView()
+    await view.start(wal.consumer('fast'), { chunkMaxEntries: 1 }).caughtUp()
+    await wal.truncateBefore(5)
+
+    const outdated = view.history.slice(1, 3).map(({ position }) => position)
+    const readPosition = async () => outdated.shift() ?? view.readPosition()
+    await view.start(wal.consumer('slow'), { readPosition }).caughtUp()
+    expect(view.indexes).toEqual(range(1, 6))
   })
 
   it('rejects an empty view if the first entries are gone', async () => {

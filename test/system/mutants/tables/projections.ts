@@ -13,6 +13,13 @@ export const PROJECTIONS: readonly Mutant[] = [
     suites,
   },
   {
+    name: 'a view that never stores its position stays healthy',
+    file: VIEW_RUN,
+    from: 'isApplied && !this.#isBehind',
+    to: 'isApplied',
+    suites,
+  },
+  {
     name: 'a quiet projection never reads its position',
     file: VIEW_RUN,
     from: 'isDue && !this.#isBusy',
