@@ -2,7 +2,9 @@
 import { spawn } from 'node:child_process'
 import { randomInt } from 'node:crypto'
 import { once } from 'node:events'
+import { readFileSync } from 'node:fs'
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
+import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
@@ -163,7 +165,10 @@ export class Rig {
     await sleep(downMs)
     startServer(this.#cluster, name)
     const monitor = this.#cluster.rewriteAddresses(`http://127.0.0.1:${8222 + this.#cluster.names.indexOf(name)}`)
-    await eventually(async () => expect((await fetch(`${monitor}/healthz`)).ok).toBe(true))
+    await eventually(async () => expect((await fetch(`${monitor}/healthz`)).ok).toBe(true)).catch(cause => {
+      const log = readFileSync(join(this.#cluster.directory, `${name}.log`), 'utf8')
+      throw new Error(`Server ${name} did not come back: ${log.slice(-1000)}`, { cause })
+    })
   }
 
   #leaderOf(stream: string): Promise<string> {
