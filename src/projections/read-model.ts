@@ -333,7 +333,7 @@ function callInTransaction<T>(
 }
 
 function nameOf({ index, key }: Entry<unknown>): string {
-  return key === undefined ? `entry ${index}` : `entry ${index} of key '${key}'`
+  return key === undefined ? `entry ${index}` : `entry ${index} of key ${show(key)}`
 }
 
 /** Returns the result of a call to the driver, unless it is a promise. */

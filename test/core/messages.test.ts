@@ -1,6 +1,7 @@
 import { pipeline } from 'node:stream/promises'
+import { inspect } from 'node:util'
 import { expect, test } from 'vitest'
-import { json, type Wal } from '../../src/index.js'
+import { bytes, type Encoding, health, json, type Wal } from '../../src/index.js'
 import { openMemoryWal } from '../../src/testing/index.js'
 import { printable } from '../../src/util/printable.js'
 
@@ -9,7 +10,8 @@ const LONG = 'x'.repeat(100_000)
 
 const validate = (value: unknown) => (typeof value === 'string' ? { issues: [{ message: `not ${value}` }] } : {})
 const schema = { '~standard': { version: 1, vendor: 'test', validate } } as const
-const importLine = (wal: Wal<unknown>, line: string) => pipeline([`${line}\n`], wal.writable({ input: 'lines' }))
+const importLine = (wal: Wal<unknown>, line: string) =>
+  pipeline([`${line}\n`], wal.writable({ input: 'lines', as: 'json' }))
 
 test.each<[string, (wal: Wal<unknown>) => unknown]>([
   ['a key', wal => wal.append(1, { key: `\n${CONTROLS}`, expectedVersion: 3 })],
@@ -28,6 +30,27 @@ test.each<[string, (wal: Wal<unknown>) => unknown]>([
     (error: Error) => error,
   )
   expect(message).toMatch(/^[ -~]{20,1000}$/)
+})
+
+test.each<[string, (wal: Wal<unknown>) => Promise<unknown>]>([
+  ['an invalid line', wal => importLine(wal, CONTROLS)],
+  ['an entry that is not JSON', async wal => wal.get(await wal.append(CONTROLS))],
+])('the cause of the error for %s is safe to print too', async (_, fail) => {
+  const encoding = { name: 'json', encode: bytes().encode, decode: json().decode } as Encoding<unknown>
+  await using wal = await openMemoryWal({ encoding })
+  const error = (await fail(wal).catch(error => error)) as Error
+  expect(error.cause).toBeInstanceOf(SyntaxError)
+  expect(inspect(error)).toMatch(/^[ -~\n]+$/)
+})
+
+test("health() escapes the message of a handler's error", async () => {
+  await using wal = await openMemoryWal({ encoding: json<string>() })
+  await wal.append(`\n${CONTROLS}`)
+  const running = wal.consumer('mail').run(([entry]) => Promise.reject(new Error(`no user ${entry!.data}`)), {
+    onError: () => 'stop',
+  })
+  await expect(running).rejects.toThrow('no user')
+  expect(health(wal).reasons).toEqual([expect.stringMatching(/^Consumer mail has stopped: no user [ -~]+$/)])
 })
 
 test('the properties of an error keep the value as it is', async () => {

@@ -177,6 +177,13 @@ export function readModelSuite(connect: (path: string) => Database): void {
     await expect(sums(wal, { afterApply }).catchUp()).rejects.toMatchObject({ message, index: 3, key: 'k2', cause })
   })
 
+  it('escapes the key in that message', async () => {
+    const wal = await open()
+    await fill(wal, 1, 'k\n2')
+    const afterApply = () => JSON.parse('{')
+    await expect(sums(wal, { afterApply }).catchUp()).rejects.toThrow(String.raw`of key 'k\n2'`)
+  })
+
   it('refuses an asynchronous driver', async () => {
     const wal = await open()
     await fill(wal, 1)
