@@ -25,17 +25,23 @@ interface Block<Member> {
 export class SortedMap<Member extends Keyed> {
   /** In ascending order. The first starts at ''. A block is empty only if it is the only one. */
   readonly #blocks: Block<Member>[] = [{ start: '', members: new Map(), sorted: undefined }]
-  /** The last search. A step usually sets the key that it has just read. */
-  #recentKey: string | undefined
-  #recentBlock = 0
+  /** The key of the last search, and what that has found. A step usually sets the key that it has just read. */
+  #key: string | undefined
+  #at = 0
+  #member: Member | undefined
 
   get(key: string): Member | undefined {
-    return this.#blocks[this.#blockOf(key)]!.members.get(key)
+    if (key !== this.#key) {
+      this.#key = key
+      this.#at = this.#blockOf(key)
+      this.#member = this.#blocks[this.#at]!.members.get(key)
+    }
+    return this.#member
   }
 
   /** The key must not be in the map. */
   add(member: Member): void {
-    const at = this.#blockOf(member.key)
+    const at = this.#blockToChange(member.key)
     const { members, sorted } = this.#blocks[at]!
     members.set(member.key, member)
     sorted?.splice(countBelow(sorted, member.key), 0, member)
@@ -44,7 +50,7 @@ export class SortedMap<Member extends Keyed> {
 
   /** The key must be in the map. */
   delete(key: string): void {
-    const at = this.#blockOf(key)
+    const at = this.#blockToChange(key)
     const { members, sorted } = this.#blocks[at]!
     members.delete(key)
     sorted?.splice(countBelow(sorted, key), 1)
@@ -74,14 +80,22 @@ export class SortedMap<Member extends Keyed> {
     }
   }
 
+  #blockToChange(key: string): number {
+    const at = key === this.#key ? this.#at : this.#blockOf(key)
+    this.#key = undefined
+    return at
+  }
+
+  /** This runs for most calls of a step, and the callback of bisect() would double its cost. */
   #blockOf(key: string): number {
     const blocks = this.#blocks
-    if (blocks.length === 1) return 0
-    if (key !== this.#recentKey) {
-      this.#recentKey = key
-      this.#recentBlock = bisect(1, blocks.length, at => blocks[at]!.start > key) - 1
+    let low = 0
+    for (let high = blocks.length - 1; low < high; ) {
+      const middle = (low + high + 1) >> 1
+      if (blocks[middle]!.start > key) high = middle - 1
+      else low = middle
     }
-    return this.#recentBlock
+    return low
   }
 
   #split(at: number): void {
@@ -95,13 +109,11 @@ export class SortedMap<Member extends Keyed> {
       members.delete(key)
     })
     this.#blocks.splice(at + 1, 0, upper)
-    this.#recentKey = undefined
   }
 
   #remove(at: number): void {
     this.#blocks.splice(at, 1)
     this.#blocks[0]!.start = ''
-    this.#recentKey = undefined
   }
 }
 

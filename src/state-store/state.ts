@@ -92,7 +92,8 @@ export class State {
   /** Sets the key, or deletes it if `item` is undefined. */
   put(key: string, item: Item | undefined, changes?: Changes): void {
     const cell = this.#cells.get(key)
-    changes?.record(key, cell, item)
+    // A map finds the very same string faster than an equal one, which a step builds anew each time.
+    changes?.record(cell?.key ?? key, cell, item)
     this.#size += (item?.size ?? 0) - (cell?.size ?? 0)
     if (cell === undefined) {
       if (item !== undefined) this.#cells.add({ key, value: item.value, size: item.size })
@@ -100,7 +101,7 @@ export class State {
     }
 
     cell.value = item?.value
-    if (item === undefined) this.#cells.delete(key)
+    if (item === undefined) this.#cells.delete(cell.key)
     else cell.size = item.size
   }
 
