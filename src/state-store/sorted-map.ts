@@ -1,8 +1,10 @@
 import { bisect } from '../util/arrays.js'
 import type { Span } from './range.js'
 
-/** Bounds the work of one call: sorting or splitting a block takes less than a millisecond. */
-const MAX_BLOCK_KEYS = 512
+/** Fewer blocks make a lookup faster. Splitting one of this size takes a few milliseconds. */
+const MAX_BLOCK_KEYS = 8192
+/** Each new or deleted key moves half of a sorted block, so those are smaller. */
+const MAX_SORTED_KEYS = 512
 /** A block that is not sorted is split at the median of every nth key. */
 const SAMPLE_STRIDE = 32
 
@@ -45,7 +47,7 @@ export class SortedMap<Member extends Keyed> {
     const { members, sorted } = this.#blocks[at]!
     members.set(member.key, member)
     sorted?.splice(countBelow(sorted, member.key), 0, member)
-    if (members.size === MAX_BLOCK_KEYS) this.#split(at)
+    if (members.size >= (sorted === undefined ? MAX_BLOCK_KEYS : MAX_SORTED_KEYS)) this.#split(at)
   }
 
   /** The key must be in the map. */
@@ -59,15 +61,24 @@ export class SortedMap<Member extends Keyed> {
 
   /** Visits the members in the span in order, until `visit` returns false. It must not change the map. */
   forEach({ start, end, reverse }: Span, visit: (member: Member) => boolean): void {
-    const first = this.#blockOf(start)
-    const last = end === undefined ? this.#blocks.length - 1 : this.#blockOf(end)
-    for (let n = 0; n <= last - first; n++) {
-      const block = this.#blocks[reverse ? last - n : first + n]!
+    const blocks = this.#blocks
+    const from = reverse ? end : start
+    for (let at = from === undefined ? blocks.length - 1 : this.#blockOf(from); ; at += reverse ? -1 : 1) {
+      // Only the half in which the read begins is split again, so a short read sorts one small block.
+      while (blocks[at]!.members.size >= MAX_SORTED_KEYS) {
+        this.#split(at)
+        if (from === undefined || blocks[at + 1]!.start <= from) at++
+      }
+
+      const block = blocks[at]!
       block.sorted ??= [...block.members.values()].sort(byKey)
       const { sorted } = block
       const low = countBelow(sorted, start)
       const high = end === undefined ? sorted.length : countBelow(sorted, end)
       for (let i = 0; i < high - low; i++) if (!visit(sorted[reverse ? high - 1 - i : low + i]!)) return
+
+      const isLast = reverse ? low > 0 || at === 0 : high < sorted.length || at === blocks.length - 1
+      if (isLast) return
     }
   }
 
@@ -109,6 +120,7 @@ export class SortedMap<Member extends Keyed> {
       members.delete(key)
     })
     this.#blocks.splice(at + 1, 0, upper)
+    this.#key = undefined
   }
 
   #remove(at: number): void {
