@@ -157,5 +157,5 @@ it('prints one line without control characters, whoever wrote the error', async 
   const transport = await openTransport({ url: sink.url, check })
   await transport.log(1)
   await until(() => transport.reports.length > 0)
-  expect(transport.reports[0]).toMatch(/^walrus-wal\/pino: cannot send, will retry: one two \[2J three[ -~]*$/)
+  expect(transport.reports[0]).toMatch(/^walrus-wal\/pino: cannot send, will retry: one\\r\\ntwo\\u001b\[2J[ -~]*five$/)
 })

@@ -98,7 +98,12 @@ it('sorts only a bounded part of the keys for a first read', async () => {
   const first = store.keys({ prefix: 'due/', limit: 2 })
   const sorted = sort.mock.contexts.flat().length
   sort.mockRestore()
-  expect(first).toEqual(scattered(10_000).map(key => `due/${key}`).sort().slice(0, 2))
+  expect(first).toEqual(
+    scattered(10_000)
+      .map(key => `due/${key}`)
+      .sort()
+      .slice(0, 2),
+  )
   expect(sorted).toBeLessThan(2000)
 })
 
