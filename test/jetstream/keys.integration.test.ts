@@ -117,6 +117,32 @@ describe('a log with producers', () => {
     expect(third.bytes).toBeLessThan(10 * BATCH_BYTES)
   })
 
+  it('does not store them again for each writer that appends little', async () => {
+    const { streams } = await jetstreamManager(nats.nc)
+    const name = uniqueName()
+    const storedBytes = async () => (await streams.info(`WAL_${name}`)).state.bytes
+    const ids = range(1, 500).map(id => String(id).padStart(200, '0'))
+    const first = await openWriter(nats.nc, name)
+    await Promise.all(ids.map(id => first.append('', { producer: { id, sequence: 1 } })))
+    await produce(first, 1, 40)
+    await first.close()
+
+    const before = await storedBytes()
+    for (const sequence of range(41, 50)) {
+      await using wal = await openWriter(nats.nc, name)
+      await wal.append('', { producer: { id: 'p', sequence } })
+    }
+    // Nothing but a truncation would purge them, and `retention.maxBytes` does not count them.
+    expect((await storedBytes()) - before).toBeLessThan(2 * ids.join().length)
+  })
+
+  it('is not downloaded for a takeover after many writers that appended little', async () => {
+    const name = uniqueName()
+    await (await openWriter(nats.nc, name)).close()
+    for (const sequence of range(1, 20)) await produce(await openWriter(nats.nc, name), sequence, sequence)
+    expect((await takeOver(name)).bytes).toBeLessThan(10 * BATCH_BYTES)
+  })
+
   it('keeps a key that is appended while the producers are stored', async () => {
     const name = uniqueName()
     const wal = await openWriter(nats.nc, name)
