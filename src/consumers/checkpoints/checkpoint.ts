@@ -114,6 +114,19 @@ export class Checkpoint {
     this.#mayBeOutdated = isRemoteStore(this.#config.store)
   }
 
+  /** Whether the last write has failed because another process had changed the checkpoint. */
+  get hasConflict(): boolean {
+    return (this.#writeError as WalError | undefined)?.code === 'WAL_CONSUMER_ACTIVE'
+  }
+
+  /** Gives up the position of this process for the one that another has stored. */
+  discard(): void {
+    this.#unstoredSeek = undefined
+    this.#writeError = undefined
+    this.#load()
+    this.invalidate()
+  }
+
   /** Adopts the stored position. A position set by this process is kept, and storing it detects any conflict. */
   reload(schedule: WriteSchedule, signal: AbortSignal): Promise<void> {
     const { name } = this.#config

@@ -160,6 +160,11 @@ export class ConsumerState<T> {
       this.recordProgress()
       this.checkpoint.invalidate()
     }
+    // Reopening resolves a conflict even if an earlier handle is still open, as after a failed attempt of `onOwner`.
+    if (!this.isActive && this.checkpoint.hasConflict) {
+      this.generation++
+      this.checkpoint.discard()
+    }
     this.hold()
   }
 
