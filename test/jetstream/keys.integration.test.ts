@@ -4,7 +4,7 @@ import { describe, expect, it } from 'vitest'
 import type { LogBackend } from '../../src/core/backend.js'
 import { internalsOf } from '../../src/core/internals.js'
 import type { Wal } from '../../src/core/types.js'
-import { walError } from '../helpers/waiting.js'
+import { turns, walError } from '../helpers/waiting.js'
 import { collectData, range } from '../system/contract/fixture.js'
 import { intercept } from './connections.js'
 import { eventually, logStreamConfig, noPeriodicCheck, openFollower, openWriter, uniqueName } from './helpers.js'
@@ -67,6 +67,7 @@ describe('a log with producers', () => {
   async function produce(wal: Wal<string>, first: number, last: number) {
     for (const sequence of range(first, last))
       await wal.append('x'.repeat(BATCH_BYTES), { producer: { id: 'p', sequence } })
+    await turns(2)
     await (internalsOf(wal)!.log as LogBackend<string>).settled()
   }
 
@@ -117,6 +118,14 @@ describe('a log with producers', () => {
     expect(third.bytes).toBeLessThan(10 * BATCH_BYTES)
   })
 
+  it('does not hold up consecutive appends to store them', async () => {
+    const { streams } = await jetstreamManager(nats.nc)
+    const name = uniqueName()
+    await produce(await openWriter(nats.nc, name), 1, 60)
+    // The records of the claim, the first producer, and the snapshot at the end.
+    expect((await streams.info(`WAL_${name}`)).state.messages).toBe(60 + 3)
+  })
+
   it('does not store them again for each writer that appends little', async () => {
     const { streams } = await jetstreamManager(nats.nc)
     const name = uniqueName()
@@ -147,6 +156,7 @@ describe('a log with producers', () => {
     const name = uniqueName()
     const wal = await openWriter(nats.nc, name)
     await wal.append('x'.repeat(6 * BATCH_BYTES), { producer: { id: 'p', sequence: 1 } })
+    await turns(1)
     await wal.append('', { key: 'k' })
     await wal.close()
     expect(await (await takeOver(name)).wal.version('k')).toBe(1)
