@@ -161,6 +161,18 @@ describe('an entry that leaves the log', () => {
     expect([sink.calls, deadLetter.mock.calls]).toEqual([[[1], [2]], []])
   })
 
+  it.each(MODES)(
+    'becomes no dead letter if it leaves the head of the log while onError decides, with %j',
+    async mode => {
+      const { wal, run, append } = await outage()
+      await append(0)
+      const [deadLetter, onLost] = [vi.fn(), vi.fn()]
+      const onError = () => wal.truncateBefore(2).then(() => 'dead-letter' as const)
+      await run({ ...mode, onError, deadLetter, onLost }).waitForProcessed(1)
+      expect([deadLetter.mock.calls, onLost.mock.calls.length]).toEqual([[], 1])
+    },
+  )
+
   it('becomes no dead letter if it is erased while an earlier one of its chunk is stored', async () => {
     const { wal, sink, run, append } = await outage()
     await append(9000, 9000)
