@@ -54,7 +54,9 @@ export class Steps<T> {
     let emitter: Entry<Buffer> | undefined
     for (let i = 0; i < chunk.length; i++) {
       const stored = chunk[i]!
-      if (i > 0 && slice.isOver && startsBatch(chunk, i)) return { lastIndex: stored.index - 1, emitter }
+      // A short rest of the chunk would cost a commit of its own.
+      const mustEnd = i < (chunk.length * 2) / 3 ? slice.isOver : slice.isLongOver
+      if (i > 0 && mustEnd && startsBatch(chunk, i)) return { lastIndex: stored.index - 1, emitter }
 
       const resultsBefore = transaction.results.length
       try {

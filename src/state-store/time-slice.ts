@@ -11,6 +11,11 @@ export class TimeSlice {
     return monotonic() >= this.#endsAt
   }
 
+  /** Whether half as much time again has passed. */
+  get isLongOver(): boolean {
+    return monotonic() >= this.#endsAt + SLICE_MS / 2
+  }
+
   /** Starts the next slice after a turn of the event loop. */
   async next(): Promise<void> {
     await nextTurn()

@@ -95,8 +95,8 @@ export const STATE_STORE: readonly Mutant[] = [
   {
     name: 'a state store never ends a slow transaction',
     file: 'src/state-store/time-slice.ts',
-    from: 'monotonic() >= this.#endsAt',
-    to: 'false',
+    from: 'monotonic() >= this.#endsAt\n',
+    to: 'false\n',
     suites: ['test/state-store/update.test.ts'],
   },
   {
