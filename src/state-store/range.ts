@@ -8,6 +8,8 @@ export interface Span {
   /** Undefined if there is no upper bound. */
   readonly end: string | undefined
   readonly reverse: boolean
+  /** Set only for all keys, if they may come in any order. */
+  readonly isUnordered?: boolean
 }
 
 export interface Query extends Span {
@@ -26,13 +28,17 @@ const limit: OptionRule = {
 }
 const rangeRules = { prefix: bound, gt: bound, gte: bound, lt: bound, lte: bound, reverse: rules.boolean, limit }
 
+/** What entries() reads without an argument. A sweep in the order of insertion is faster, and needs nothing sorted. */
+const EVERYTHING: Query = { start: '', end: undefined, reverse: false, limit: Infinity, isUnordered: true }
+
 export function checkStateKey(key: string): string {
   if (typeof key === 'string') return key
   throw wrongType(`A key of a state store must be a string, got ${show(key)}`)
 }
 
 /** Validates the argument of keys() or entries(). */
-export function toQuery(call: string, range: string | KeyRange): Query {
+export function toQuery(call: string, range: string | KeyRange | undefined): Query {
+  if (range === undefined) return EVERYTHING
   if (typeof range === 'string') return { start: range, end: endOf(range), reverse: false, limit: Infinity }
   if (!isPlainObject(range)) throw wrongType(`${call} takes a prefix or a range, got ${show(range)}`)
   checkOptions(call, range, rangeRules)

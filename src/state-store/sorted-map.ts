@@ -59,9 +59,14 @@ export class SortedMap<Member extends Keyed> {
     if (members.size === 0 && this.#blocks.length > 1) this.#remove(at)
   }
 
-  /** Visits the members in the span in order, until `visit` returns false. It must not change the map. */
-  forEach({ start, end, reverse }: Span, visit: (member: Member) => boolean): void {
+  /** Visits the members in the span, until `visit` returns false. It must not change the map. */
+  forEach({ start, end, reverse, isUnordered }: Span, visit: (member: Member) => boolean): void {
     const blocks = this.#blocks
+    if (isUnordered) {
+      for (const { members } of blocks) for (const member of members.values()) if (!visit(member)) return
+      return
+    }
+
     const from = reverse ? end : start
     for (let at = from === undefined ? blocks.length - 1 : this.#blockOf(from); ; at += reverse ? -1 : 1) {
       // Only the half in which the read begins is split again, so a short read sorts one small block.

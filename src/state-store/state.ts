@@ -139,7 +139,7 @@ export class State {
     const replaced = this.#uncommitted.flatMap(({ sorted }) =>
       select(sorted, query, change => (change === this.#oldestChange(change.key) ? change.before : undefined)),
     )
-    if (replaced.length === 0) return unchanged
+    if (replaced.length === 0 || query.isUnordered) return unchanged.concat(replaced)
     return unchanged
       .concat(replaced)
       .sort(([a], [b]) => (a < b === query.reverse ? 1 : -1))

@@ -36,6 +36,7 @@ it('reads ranges of the latest and of the committed state like a sorted array', 
         else latest.set(key, value)
         expect(state.entries(toQuery('', range))).toEqual(select(latest, range))
         expect(state.committedEntries(toQuery('', range))).toEqual(select(committed, range))
+        expect(state.committedEntries(toQuery('', undefined)).sort()).toEqual([...committed].sort())
         expect(state.getCommitted(key)?.value).toBe(committed.get(key))
       }
     }
