@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { START_TIME, times } from '../lib/data.mjs'
-import { openSqlite } from '../lib/stores.mjs'
+import { importStateStore, openSqlite } from '../lib/stores.mjs'
 
 const TICKS_PER_ROUND = 30
 const idOf = i => (Math.imul(i + 1, 2654435761) >>> 0).toString(16)
@@ -33,7 +33,8 @@ function model(live, ticks) {
 
 // In both, `commit()` sets timers, and stores a result for each one that has expired.
 
-async function onStateStore({ walrus: { json, openStateStore, openWal }, directory, after }) {
+async function onStateStore({ walrus: { json, openWal }, root, directory, after }) {
+  const { openStateStore } = await importStateStore(root)
   const changelog = await openWal(join(directory, 'state'), { encoding: json() })
   const output = await openWal(join(directory, 'output'), { encoding: json() })
   const store = await openStateStore(changelog, { output })
@@ -106,6 +107,5 @@ export const timers = {
   title: 'Set and expire timers among 200,000, where SQLite has an index',
   unit: 'ms CPU',
   target: 1.5,
-  skip: ({ walrus }) => walrus.openStateStore === undefined && 'a build has no openStateStore()',
   contenders: { 'walrus-wal': contender(onStateStore), SQLite: contender(onSqlite) },
 }

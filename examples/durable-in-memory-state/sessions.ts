@@ -1,5 +1,6 @@
 // Sessions that are read from memory and survive a crash. Run it again: the visits add up until the session expires.
-import { json, openStateStore, openWal } from 'walrus-wal'
+import { json, openWal } from 'walrus-wal'
+import { openStateStore } from 'walrus-wal/state-store'
 
 type Session = { visits: number; expiresAt: number }
 /** The keys under `expiry/` list the ids in the order in which they expire. */

@@ -3,7 +3,8 @@
 import { readFileSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
-import { json, openStateStore, openWal } from 'walrus-wal'
+import { json, openWal } from 'walrus-wal'
+import { openStateStore } from 'walrus-wal/state-store'
 import { flights as rows } from '../support/flights.js'
 import {
   alertOnDelays,

@@ -1,5 +1,6 @@
 // The steps of docs/guides/stream-processing.md. flight-delays.ts runs them on real flights.
-import type { Entry, StateStore, StateTransaction, Wal } from 'walrus-wal'
+import type { Entry, Wal } from 'walrus-wal'
+import type { StateStore, StateTransaction } from 'walrus-wal/state-store'
 
 export const HOUR = 3_600_000
 const DAY = 24 * HOUR

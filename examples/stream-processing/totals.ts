@@ -1,6 +1,7 @@
 // What the hosts and the admin tool of the pipeline share: it sums up each customer's orders, in three partitions.
 import { connect } from '@nats-io/transport-node'
-import { json, type ProcessOptions, type ReadableWal, type StateStore } from 'walrus-wal'
+import { json, type ReadableWal } from 'walrus-wal'
+import type { ProcessOptions, StateStore } from 'walrus-wal/state-store'
 
 export type Order = { id: string; cents: number }
 /** The cents of each customer. */

@@ -1,5 +1,6 @@
 /**
- * An in-memory log and a simulated file system for tests. All but `openMemoryWal()` is experimental.
+ * An in-memory log and a simulated file system for tests.
+ * @experimental
  * @module walrus-wal/testing
  */
 

@@ -1,6 +1,7 @@
 import { cpSync, existsSync } from 'node:fs'
 import { expect, it } from 'vitest'
-import { json, openStateStore, openWal } from '../../src/index.js'
+import { json, openWal } from '../../src/index.js'
+import { openStateStore } from '../../src/state-store/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { indexes, useWorkingDirectory, walrus } from './in-process.js'
 

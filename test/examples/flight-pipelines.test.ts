@@ -2,7 +2,8 @@
 import { once } from 'node:events'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import { json, openStateStore, openWal } from 'walrus-wal'
+import { json, openWal } from 'walrus-wal'
+import { openStateStore } from 'walrus-wal/state-store'
 import {
   alertOnDelays,
   delayPerDay,

@@ -3,15 +3,17 @@ import {
   type Encoding,
   type Entry,
   json,
-  openStateStore,
   openWal,
-  type ProcessOptions,
   type ReadableWal,
-  type StateStore,
-  type StateTransaction,
   type Wal,
   type WalOptions,
 } from '../../src/index.js'
+import {
+  openStateStore,
+  type ProcessOptions,
+  type StateStore,
+  type StateTransaction,
+} from '../../src/state-store/index.js'
 import { type MemoryWalOptions, openMemoryWal, type SimulatedFileSystem } from '../../src/testing/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 

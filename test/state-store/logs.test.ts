@@ -4,17 +4,9 @@ import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { repairWal, trimWal } from '../../src/admin/index.js'
 import type { LogBackend } from '../../src/core/backend.js'
 import { internalsOf } from '../../src/core/internals.js'
-import {
-  bytes,
-  type Encoding,
-  followWal,
-  json,
-  openStateStore,
-  type StateStore,
-  structured,
-  text,
-} from '../../src/index.js'
+import { bytes, type Encoding, followWal, json, structured, text } from '../../src/index.js'
 import { directoryStore, restoreWal, shipWal } from '../../src/ship/index.js'
+import { openStateStore, type StateStore } from '../../src/state-store/index.js'
 import { openMemoryWal, SimulatedFileSystem } from '../../src/testing/index.js'
 import { deferred } from '../../src/util/waiters.js'
 import { tempDirectory } from '../helpers/temp-directory.js'

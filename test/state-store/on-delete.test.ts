@@ -1,5 +1,6 @@
 import { expect, it } from 'vitest'
-import { json, type ProcessOptions } from '../../src/index.js'
+import { json } from '../../src/index.js'
+import type { ProcessOptions } from '../../src/state-store/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { catchUp, count, dataOf, memoryLog, type Step, setUp, stateOf } from './helpers.js'
 

@@ -1,6 +1,7 @@
 // Usage: node owner.mjs DIRECTORY. Shares the input, and runs the store while it is the owner. SIGTERM hands over.
-import { json, openStateStore, openWal } from 'walrus-wal'
+import { json, openWal } from 'walrus-wal'
 import { shareWal } from 'walrus-wal/shared'
+import { openStateStore } from 'walrus-wal/state-store'
 
 const [root] = process.argv.slice(2)
 

@@ -1,5 +1,6 @@
 import { expect, it } from 'vitest'
-import { openStateStore, type StateStore, type WalOptions } from '../../src/index.js'
+import type { WalOptions } from '../../src/index.js'
+import { openStateStore, type StateStore } from '../../src/state-store/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { walError } from '../helpers/waiting.js'

@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { expect, it, vi } from 'vitest'
-import type { KeyRange } from '../../src/index.js'
+import type { KeyRange } from '../../src/state-store/index.js'
 import { toQuery } from '../../src/state-store/range.js'
 import { Changes, State } from '../../src/state-store/state.js'
 import { until, walError } from '../helpers/waiting.js'

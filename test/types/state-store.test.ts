@@ -1,5 +1,6 @@
 import { expect, expectTypeOf, it } from 'vitest'
-import { type BackupReport, json, openStateStore } from '../../src/index.js'
+import { type BackupReport, json } from '../../src/index.js'
+import { openStateStore } from '../../src/state-store/index.js'
 import { openMemoryWal } from '../../src/testing/index.js'
 import { closeAfterTest, memoryLog } from '../state-store/helpers.js'
 

@@ -1,5 +1,5 @@
 // Keeps totals for each loyalty card, and reports them at each long delay. Both variants read the same input log.
-import { importBuild, openSqlite } from '../stores.mjs'
+import { importBuild, importStateStore, openSqlite } from '../stores.mjs'
 
 export const LONG_DELAY = 180
 
@@ -11,7 +11,8 @@ function step({ data: { card, delay } }, tx) {
 }
 
 export async function onStateStore({ root, directory, source }) {
-  const { json, openStateStore, openWal } = await importBuild(root)
+  const { json, openWal } = await importBuild(root)
+  const { openStateStore } = await importStateStore(root)
   const input = await openWal(source, { encoding: json() })
   const output = await openWal(`${directory}/output`, { encoding: json() })
   const changelog = await openWal(`${directory}/state`, { encoding: json() })

@@ -2,7 +2,7 @@
 // the newest readings, and lists the sum of each block in a manifest before the block is deleted.
 import { createReadStream } from 'node:fs'
 import { pipeline } from 'node:stream/promises'
-import { importBuild, openSqlite } from '../stores.mjs'
+import { importBuild, importStateStore, openSqlite } from '../stores.mjs'
 import { importLines, publish } from './source.mjs'
 
 export const BLOCK_READINGS = 10_000
@@ -33,7 +33,8 @@ function viewOf(store) {
 
 export async function onWalrus({ root, directory, source }) {
   const rx = await import('rxjs')
-  const { json, openStateStore, openWal } = await importBuild(root)
+  const { json, openWal } = await importBuild(root)
+  const { openStateStore } = await importStateStore(root)
   const wal = await openWal(`${directory}/readings`, {
     encoding: json(),
     rotation: { maxEntries: BLOCK_READINGS },

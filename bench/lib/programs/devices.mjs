@@ -1,5 +1,5 @@
 // Keeps each device's last reading, and reports when one falls silent or recovers. A record without a device is a clock tick.
-import { importBuild, openSqlite } from '../stores.mjs'
+import { importBuild, importStateStore, openSqlite } from '../stores.mjs'
 import { batches, ingest } from './source.mjs'
 
 export const SILENCE_MS = 300_000
@@ -19,7 +19,8 @@ function monitor({ data: { device, time, value } }, tx) {
 }
 
 export async function onStateStore({ root, directory, source }) {
-  const { json, openStateStore, openWal } = await importBuild(root)
+  const { json, openWal } = await importBuild(root)
+  const { openStateStore } = await importStateStore(root)
   const open = (name, retention) => openWal(`${directory}/${name}`, { encoding: json(), retention })
   const input = await open('input', { deleteConsumed: true, holdForConsumers: ['monitor'] })
   const [output, changelog] = [await open('output'), await open('state')]

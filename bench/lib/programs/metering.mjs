@@ -1,7 +1,7 @@
 // Sums each customer's usage by hour, without duplicates and late events, and posts an alert at a monthly quota.
 // Both variants keep enough of the current month to apply a changed price.
 import { request } from 'node:http'
-import { importBuild, openSqlite } from '../stores.mjs'
+import { importBuild, importStateStore, openSqlite } from '../stores.mjs'
 import { batches, ingest } from './source.mjs'
 
 export const HOUR_MS = 3_600_000
@@ -53,7 +53,8 @@ function meter({ data }, tx) {
 }
 
 export async function onStateStore({ root, directory, source, url }) {
-  const { json, openStateStore, openWal } = await importBuild(root)
+  const { json, openWal } = await importBuild(root)
+  const { openStateStore } = await importStateStore(root)
   const { forwardToHttp } = await importBuild(root, 'http')
   const open = (name, retention) => openWal(`${directory}/${name}`, { encoding: json(), retention })
   const input = await open('input', { deleteConsumed: true, holdForConsumers: ['meter'] })
