@@ -4,7 +4,7 @@ import type { Follower } from '../../src/core/backend.js'
 import { WalError } from '../../src/core/errors.js'
 import { internalsOf } from '../../src/core/internals.js'
 import { followWal, openWal, text } from '../../src/index.js'
-import { projection } from '../../src/streams/rxjs/index.js'
+import { consume } from '../../src/streams/rxjs/index.js'
 import type { SimulatedFileSystem } from '../../src/testing/index.js'
 import { fill, open, runUntil } from '../consumers/helpers.js'
 import { until, walError } from '../helpers/waiting.js'
@@ -121,14 +121,14 @@ describe('a position', () => {
     expect(consumer.position).toBe(await wal.entryId(4))
   })
 
-  it('does not rewind a projection() that is retried', async () => {
+  it('does not rewind a consume() that is retried', async () => {
     const { wal } = await open()
     await fill(wal, 3)
     const seen: number[] = []
     const handler = ({ firstIndex }: { firstIndex: number }) => {
       if (seen.push(firstIndex) === 2) throw new Error('The database is down')
     }
-    const progress = projection(wal, 'view', handler, { from: { position: await wal.entryId(1) }, chunkMaxEntries: 1 })
+    const progress = consume(wal, 'view', handler, { from: { position: await wal.entryId(1) }, chunkMaxEntries: 1 })
     await firstValueFrom(
       progress.pipe(
         retry(1),
