@@ -112,9 +112,8 @@ export const REQUIRED = [
   ...['msPerEntry', 'probability', 'olderThanMs', 'maxEntries', 'status', 'intervalMs'],
 ]
 
-export function isHeld({ wal }: Pick<Plan, 'wal'>, { name, isOnFollower }: ConsumerPlan): boolean {
-  const holds = wal.retention?.holdForConsumers ?? true
-  return !isOnFollower && (typeof holds === 'boolean' ? holds : holds.includes(name))
+export function isHeld({ wal }: Pick<Plan, 'wal'>, { isOnFollower }: ConsumerPlan): boolean {
+  return !isOnFollower && wal.retention?.holdForConsumers !== false
 }
 
 export function isValid({ wal, consumers, steps }: Plan): boolean {
