@@ -59,7 +59,7 @@ test.each(['walrus-error', 'walrus-deletion'])('an entry that brings its own %s 
 })
 
 test.each(CAN_SHARE ? ROLES : ROLES.slice(0, 1))(
-  'the largest letter can be appended again as a deletion on %s',
+  'the largest letter fits as a deletion, as 0.1.0-rc.4 stored some, on %s',
   async role => {
     const options = { encoding: text(), maxEntryBytes: 2000 }
     await using wal = await openMemoryWal(options)

@@ -29,7 +29,7 @@ export function consumerSuite(createFixture: FixtureFactory): void {
       expect(seen).toEqual(['"two"', '3'])
     })
 
-    test('delete the dead letters of a deleted key, and keep its other entries in that log', async () => {
+    test('store no dead letter of a deleted entry, and leave the stored letters to the application', async () => {
       const [wal, deadLetter] = [
         await createFixture().openAs(json<string>()),
         await createFixture().openAs(json<string>()),
@@ -42,16 +42,16 @@ export function consumerSuite(createFixture: FixtureFactory): void {
       const running = consumer.run(refuse, { deadLetter })
       const lettersOf = async (key: string) => (await deadLetter.replay({ key }).toArray()).map(({ data }) => data)
 
-      await deadLetter.append('foreign', { key: 'a' })
       await wal.appendEntries(['a', 'b'].map(key => ({ key, data: 'old' })))
       await consumer.waitForCaughtUp()
-      expect([await lettersOf('a'), await lettersOf('b')]).toEqual([['foreign', 'old'], ['old']])
+      expect([await lettersOf('a'), await lettersOf('b')]).toEqual([['old'], ['old']])
 
       await wal.deleteKey('b', 'erased')
       await consumer.waitForCaughtUp()
+      await deadLetter.deleteKey('b', 'erased')
       await consumer.waitForProcessed((await wal.append('waiting', { key: 'a' })) + 1)
       await Promise.all([consumer.drain(), running])
-      expect([await lettersOf('a'), await lettersOf('b')]).toEqual([['foreign'], []])
+      expect([await lettersOf('a'), await lettersOf('b')]).toEqual([['old'], []])
     })
 
     test.each([
