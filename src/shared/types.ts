@@ -31,6 +31,8 @@ export interface ShareOptions<T = unknown, In = T, Functions = object>
  *
  * Calls can also reject with `WAL_TIMEOUT` or `WAL_BACKPRESSURE` if no owner answers; nothing was appended then. An
  * append rejects with `WAL_OUTCOME_UNKNOWN` if the owner received it and crashed or did not answer in time.
+ *
+ * To back the log up, use `backupWal()` from `walrus-wal/admin`.
  */
 export interface SharedWal<T, In = T, Functions = unknown> extends AppendableWal<T, In>, Caller<Functions> {
   /** Whether this object holds the log's lock and serves the others. */
