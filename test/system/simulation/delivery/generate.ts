@@ -127,8 +127,9 @@ class Generator {
     const retention = {
       ...limits,
       whenFull: random.maybe(isOverflow ? 0.6 : 0.5, 'drop-oldest'),
+      // A consumer that is not listed holds too.
       holdForConsumers: limits.deleteConsumed
-        ? consumers.map(({ name }) => name)
+        ? consumers.slice(0, random.pick(1, 2)).map(({ name }) => name)
         : random.maybe(0.25, false, consumers[0]!.isOnFollower ? false : ['c0']),
     }
     return {
