@@ -21,3 +21,23 @@ it('processes every segment under retention, however slow the work is', async ()
   const { ended, output } = await runNode(['--no-warnings', 'main.mjs'], { cwd, timeoutMs: 60_000 })
   expect({ ended, output }).toEqual({ ended: 0, output: `${'2'.repeat(29)} true\n` })
 })
+
+it('delays an erasure on a quiet log until rotate()', async () => {
+  const recipe = sample('guides/streams.md', 'countSealed').split('// Usage')[0]!
+  const cwd = writeProgram(`
+    ${recipe.replace('maxEntries: 2', 'maxEntries: 100')}
+    await wal.append('word')
+    await wal.rotate()
+    await firstValueFrom(counts)
+
+    counts.subscribe()
+    await wal.append('ada@example.org', { key: 'person-7' })
+    const index = await wal.deleteKey('person-7', 'erased')
+    console.log((await wal.compact()).heldBy.join())
+
+    await wal.rotate()
+    await wal.waitForProcessed('segments', index)
+    console.log((await wal.compact()).erasedEntries)`)
+  const { ended, output } = await runNode(['--no-warnings', 'main.mjs'], { cwd, timeoutMs: 60_000 })
+  expect({ ended, output }).toEqual({ ended: 0, output: "consumer 'segments'\n1\n" })
+})
