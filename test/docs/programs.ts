@@ -4,10 +4,15 @@ import { transformSync } from 'rolldown/utils'
 import { fromRoot } from '../helpers/project.js'
 import { programDirectory } from '../pino/app.js'
 
+/** Returns the samples of a page, in order. */
+export function samples(page: string): string[] {
+  const blocks = readFileSync(fromRoot('docs', page), 'utf8').matchAll(/```ts[^\n]*\n(.*?)```/gs)
+  return Array.from(blocks, ([, code]) => code!)
+}
+
 /** Returns the sample of a page that contains `marker`. */
 export function sample(page: string, marker: string): string {
-  const blocks = readFileSync(fromRoot('docs', page), 'utf8').matchAll(/```ts[^\n]*\n(.*?)```/gs)
-  return Array.from(blocks, ([, code]) => code!).find(code => code.includes(marker))!
+  return samples(page).find(code => code.includes(marker))!
 }
 
 /** Returns a file of examples/recipes without its "Usage" part. */

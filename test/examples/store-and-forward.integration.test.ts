@@ -14,7 +14,7 @@ import { type Message, writeSensorProgram } from './sensor.js'
 
 requireRoot('mount')
 
-/** The example's `maxBytes`, plus the allowance in docs/reference/retention.md for one consumer. */
+/** The example's `maxBytes`, plus the allowance in docs/guides/retention.md for one consumer. */
 const LIMIT_BYTES = 2 ** 20 + (256 + 32 + 8) * 1024
 const DISK_BYTES = 4 << 20
 /** About 13 MiB on disk. */
