@@ -4,6 +4,7 @@ import { Converter, ReflectionKind } from 'typedoc'
 const SECTIONS = { guides: 'Guides', operations: 'Operations', reference: 'Reference', internals: 'Internals' }
 /** The guides of the README's "Start with your job", which get a section before the other guides. */
 const JOBS = [
+  'collector',
   'projections',
   'stream-processing',
   'store-and-forward',

@@ -69,7 +69,7 @@ const drivers: Record<keyof typeof sources, string> = {
     const row = (_, id) => JSON.stringify({ id, customer: 'c' + (id % 3), padding: 'x'.repeat(1 << 20) })
     fs.writeFileSync('rows', Array.from({ length: count }, row).join('\\n') + '\\n')
     wal.on('commit', ({ firstIndex, lastIndex }) => { for (let i = firstIndex; i <= lastIndex; i++) killPoint() })
-    await retry(() => importFile('rows'))
+    await retry(() => importFile('rows', 'rows'))
     await printIfSequential(wal, data => data.id)`,
 }
 
@@ -150,25 +150,4 @@ it('gives new outbox messages new ids after a restore', async () => {
 it('redelivers the jobs that a shutdown deadline interrupted', async () => {
   const { run } = setup('Graceful shutdown')
   expect([await run(20, 'deadline'), await run(20)]).toEqual([5, 20])
-})
-
-it('imports each line once across a rotation, whatever the first bytes of a file are', async () => {
-  const driver = `
-    console.warn = () => {}
-    const orders = (...ids) => ids.map(id => '{"id":' + id + ',"customer":"ada"}\\n').join('')
-    for (const start of ['', '{"id":0,"cust']) {
-      fs.writeFileSync('current', start)
-      await importFile('current')
-    }
-    fs.writeFileSync('current', '\\n' + orders(0, 1))
-    await importFile('current')
-    fs.appendFileSync('current', orders(2))
-    fs.renameSync('current', 'rotated')
-    fs.writeFileSync('current', '\\ufeff\\n' + orders(3, 4) + 'invalid\\n')
-    await importFile('rotated')
-    if ((await importFile('current').catch(error => error.line)) !== 4) throw new Error('expected an invalid line')
-    fs.writeFileSync('current', orders(3, 4, 5))
-    for (const path of ['current', 'rotated', 'current']) await importFile(path)
-    await printIfSequential(wal, data => data.id)`
-  expect(await setup('From a file', driver).run(0)).toBe(6)
 })

@@ -189,3 +189,10 @@ it('prints the tested flight-pipelines.ts unchanged in stream-processing.md', ()
   const steps = blocks.slice(blocks.findIndex(code => code.includes('type Flight')))
   expect(steps.join('\n')).toBe(example.slice(example.indexOf('import ')))
 })
+
+it('prints the tested collector.ts unchanged in collector.md', () => {
+  const example = sourceOf('collector/collector')
+  const guide = readFileSync(fromRoot('docs/guides/collector.md'), 'utf8')
+  const blocks = Array.from(guide.matchAll(/^```ts[^\n]*\n(.*?)```/gms), ([, code]) => code!)
+  expect(blocks.join('\n')).toBe(example.slice(example.indexOf('import ')))
+})
