@@ -1,9 +1,8 @@
+import { sizes } from '../core/tuning.js'
 import type { KeyedItem, State } from './state.js'
 import { sizeOf } from './value.js'
 
-/** What a slice copies at least, in the unit of `Item.size`. */
-const MIN_SLICE_SIZE = 256 * 1024
-/** A slice also copies this multiple of what the commits before it have written, so that the copy outruns them. */
+/** Beyond its minimum, a slice copies this multiple of what the commits before it have written, so that the copy outruns them. */
 const PACE = 2
 
 /** Cuts a copy of the state into slices. See `Committer.beginRewrite`. */
@@ -30,7 +29,7 @@ export class Rewrite {
 
   /** Takes each item from the state only when it is asked for. No transaction may run until the last one is written. */
   *nextSlice(loggedSize: number): Generator<KeyedItem> {
-    const end = loggedSize + MIN_SLICE_SIZE + PACE * (loggedSize - this.#loggedSize)
+    const end = loggedSize + sizes.rewriteSliceSize + PACE * (loggedSize - this.#loggedSize)
     for (this.#loggedSize = loggedSize; this.#loggedSize < end; ) {
       const next = this.#items.next()
       if (next.done) {

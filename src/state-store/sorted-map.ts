@@ -1,12 +1,9 @@
+import { sizes } from '../core/tuning.js'
 import { bisect } from '../util/arrays.js'
 import type { Span } from './range.js'
 
-/** Fewer blocks make a lookup faster. Splitting one of this size takes a few milliseconds. */
-const MAX_BLOCK_KEYS = 8192
-/** Each new or deleted key moves half of a sorted block, so those are smaller. */
-const MAX_SORTED_KEYS = 512
-/** A block that is not sorted is split at the median of every nth key. */
-const SAMPLE_STRIDE = 32
+/** A block that is not sorted is split at the median of at most this many of its keys. */
+const SAMPLE_KEYS = 128
 
 interface Keyed {
   readonly key: string
@@ -41,20 +38,26 @@ export class SortedMap<Member extends Keyed> {
     return this.#member
   }
 
-  /** The key must not be in the map. */
-  add(member: Member): void {
+  /** Adds the member, or replaces the one with its key. */
+  set(member: Member): void {
     const at = this.#blockToChange(member.key)
     const { members, sorted } = this.#blocks[at]!
+    const sizeBefore = members.size
     members.set(member.key, member)
+    if (members.size === sizeBefore) {
+      if (sorted !== undefined) sorted[countBelow(sorted, member.key)] = member
+      return
+    }
+
     sorted?.splice(countBelow(sorted, member.key), 0, member)
-    if (members.size >= (sorted === undefined ? MAX_BLOCK_KEYS : MAX_SORTED_KEYS)) this.#split(at)
+    if (members.size >= (sorted === undefined ? sizes.stateBlockKeys : sizes.stateSortedKeys)) this.#split(at)
   }
 
-  /** The key must be in the map. */
   delete(key: string): void {
     const at = this.#blockToChange(key)
     const { members, sorted } = this.#blocks[at]!
-    members.delete(key)
+    if (!members.delete(key)) return
+
     sorted?.splice(countBelow(sorted, key), 1)
     if (members.size === 0 && this.#blocks.length > 1) this.#remove(at)
   }
@@ -70,7 +73,7 @@ export class SortedMap<Member extends Keyed> {
     const from = reverse ? end : start
     for (let at = from === undefined ? blocks.length - 1 : this.#blockOf(from); ; at += reverse ? -1 : 1) {
       // Only the half in which the read begins is split again, so a short read sorts one small block.
-      while (blocks[at]!.members.size >= MAX_SORTED_KEYS) {
+      while (blocks[at]!.members.size >= sizes.stateSortedKeys) {
         this.#split(at)
         if (from === undefined || blocks[at + 1]!.start <= from) at++
       }
@@ -87,12 +90,15 @@ export class SortedMap<Member extends Keyed> {
     }
   }
 
-  /** In no particular order. The map may change meanwhile. A member that is added or deleted then may come up or not. */
-  *[Symbol.iterator](): Generator<Member> {
+  /**
+   * In no particular order. The map may change meanwhile, and a key that is added or deleted then may come up or not.
+   * It yields no members, because those could have been replaced by the time they come up.
+   */
+  *keys(): Generator<string> {
     for (let start: string | undefined = ''; start !== undefined; ) {
       const at = this.#blockOf(start)
       start = this.#blocks[at + 1]?.start
-      yield* [...this.#blocks[at]!.members.values()]
+      yield* [...this.#blocks[at]!.members.keys()]
     }
   }
 
@@ -116,7 +122,8 @@ export class SortedMap<Member extends Keyed> {
 
   #split(at: number): void {
     const { members, sorted } = this.#blocks[at]!
-    const sample = sorted ?? [...members.values()].filter((_, i) => i % SAMPLE_STRIDE === 0).sort(byKey)
+    const stride = Math.ceil(members.size / SAMPLE_KEYS)
+    const sample = sorted ?? [...members.values()].filter((_, i) => i % stride === 0).sort(byKey)
     const middle = sample.length >> 1
     const upper = { start: sample[middle]!.key, members: new Map<string, Member>(), sorted: sorted?.splice(middle) }
     members.forEach((member, key) => {

@@ -130,7 +130,7 @@ export const STATE_STORE: readonly Mutant[] = [
   {
     name: 'a state store rewrites in one slice',
     file: 'src/state-store/rewrite.ts',
-    from: '256 * 1024',
+    from: 'sizes.rewriteSliceSize',
     to: 'Infinity',
     suites: ['test/state-store/rewrite.test.ts'],
   },
