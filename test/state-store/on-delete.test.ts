@@ -27,6 +27,16 @@ it('runs before the step for each entry with a firstVersion, and hides the delet
   expect(await dataOf(output)).not.toContain('old')
 })
 
+it('runs again at the first entry of a reused key, after an update() in between', async () => {
+  const { store, input } = await setUp()
+  await input.deleteKey('ada', 'deletion')
+  await catchUp(store, input, remember, { onDelete })
+  await store.update(tx => tx.set('ada', ['from update()']))
+  for (const data of ['first', 'second']) await input.append(data, { key: 'ada' })
+  await catchUp(store, input, remember, { onDelete })
+  expect(store.get('ada')).toEqual(['first', 'second'])
+})
+
 it.each(['filter', 'filterMetadata'])('runs whatever the %s says, but only within keyPrefix', async option => {
   const { store, input } = await setUp()
   await store.update(tx => ['eu/1', 'eu/2', 'us/1'].map(key => tx.set(key, [])))
