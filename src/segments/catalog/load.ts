@@ -38,11 +38,27 @@ export async function assertIsLog(fs: FileSystem, directory: string): Promise<vo
     const catalog = await withIoErrors('listing', directory, () => readCatalog(fs, directory))
     if (catalog.hasManifest || catalog.segments.length > 0) return
   }
-  throw noLog(directory)
+  throw await noLog(fs, directory)
 }
 
-export function noLog(directory: string): WalError {
-  return new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.`)
+/** Names the logs one level down, because the folder of a state store's backup is easily taken for a log. */
+export async function noLog(fs: FileSystem, directory: string): Promise<WalError> {
+  const inside = await logsInside(fs, directory)
+  const advice =
+    inside.length === 0
+      ? ''
+      : ` These subdirectories hold logs: ${inside.join(', ')}. Pass each of them in turn. If they come from store.backup(), restore all of them together.`
+  return new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.${advice}`)
+}
+
+/** Only for a message, so whatever cannot be read is left out. A name that ends in `.tmp` is an unfinished copy. */
+async function logsInside(fs: FileSystem, directory: string): Promise<string[]> {
+  const logs: string[] = []
+  for (const name of await fs.list(directory).catch(() => [])) {
+    const manifest = await fs.stat(`${directory}/${name}/${MANIFEST_NAME}`).catch(() => undefined)
+    if (manifest !== undefined && !name.endsWith('.tmp')) logs.push(name)
+  }
+  return logs.sort()
 }
 
 /** Throws WAL_CORRUPT (kind 'manifest') if the manifest is missing or invalid, or WAL_UNSUPPORTED_VERSION. */
