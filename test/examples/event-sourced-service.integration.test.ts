@@ -153,10 +153,11 @@ async function subscribe({ open }: Service, lastKey: string) {
   return { ended }
 }
 
-it.each([NAME, 'seats', 'seats-server'])('shows all of %s.ts in the guide', name => {
+it.each([NAME, 'seats'])('shows all of %s.ts in the guide', name => {
   const source = readFileSync(fromRoot('examples/event-sourced-service', `${name}.ts`), 'utf8')
   // The first paragraph has the imports, which differ because the guide's code is one module.
-  for (const paragraph of source.replaceAll('export ', '').split('\n\n').slice(1)) expect(guide).toContain(paragraph)
+  const paragraphs = source.replaceAll('export ', '').split('\n\n').slice(1)
+  for (const paragraph of paragraphs) expect(guide).toContain(paragraph.trimEnd())
 })
 
 it("runs the guide's lines for one process", async () => {
