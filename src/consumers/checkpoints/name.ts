@@ -53,8 +53,9 @@ export function checkProcessedWait(name: string, index: number, options: Omit<Co
   options.signal?.throwIfAborted()
 }
 
-export function processedTimeout(name: string, index: number, timeoutMs: number): WalError {
-  return new WalError('WAL_TIMEOUT', `Consumer '${name}' did not reach index ${index} within ${timeoutMs} ms.`, {
-    index,
-  })
+export function processedTimeout(name: string, index: number, timeoutMs: number, exists: boolean): WalError {
+  const problem = `Consumer '${name}' did not reach index ${index} within ${timeoutMs} ms.`
+  const advice =
+    ' No such consumer exists: none with this name is open here or has a checkpoint in the log. Compare the name with wal.consumers().'
+  return new WalError('WAL_TIMEOUT', exists ? problem : problem + advice, { index })
 }
