@@ -60,7 +60,7 @@ export const STATE_STORE: readonly Mutant[] = [
   {
     name: 'a state store skips the position of an erased chunk',
     file: 'src/consumers/delivery/sequential.ts',
-    from: ' || this.#takesStored',
+    from: ' || this.#storedHandler !== undefined',
     to: '',
     suites: ['test/state-store/process.test.ts'],
   },
