@@ -1,3 +1,4 @@
+import type { StoredEntry } from '../../core/entry.js'
 import type { Entry, RunOptions } from '../../core/types.js'
 import type { ConsumerReader } from '../state/reader.js'
 import type { ConsumerState } from '../state/state.js'
@@ -15,12 +16,12 @@ export interface RunScope<T> {
   readonly caller: HandlerCaller<T>
   readonly filter: ((entry: Entry<T>) => boolean) | undefined
   /** Returns an entry that shares no mutable state with `stored`. */
-  readonly decode: (stored: Entry<Buffer>) => Entry<T>
+  readonly decode: (stored: StoredEntry) => Entry<T>
 }
 
 /** The entries of an index range that passed the filters. */
 export interface Part<T = unknown> {
-  stored: Entry<Buffer>[]
+  stored: StoredEntry[]
   /** The decoded entries, if known. They serve only one call, because the handler may change them. */
   entries?: Entry<T>[] | undefined
   firstIndex: number
