@@ -15,9 +15,10 @@ export interface DiskFullStallConfig {
 
 const MIN_RETRY_DELAY_MS = 1000
 const MAX_RETRY_DELAY_MS = 5000
-/** A short pause is ordinary backpressure. One that lasts this long needs the attention of an operator. */
+/** A pause that lasts this long after its warning needs the attention of an operator. */
 const FIRST_ERROR_MS = 30_000
 const ERROR_INTERVAL_MS = 300_000
+const PAUSED = 'no space left, writes paused'
 
 /** Pauses the write queue when storage is full. Retries with backoff and emits 'pause' for each failed attempt. */
 export class DiskFullStall {
@@ -26,8 +27,8 @@ export class DiskFullStall {
   /** The retry in progress, shared by concurrent resume() calls. */
   #retry: Deferred<void> | undefined
   #attempt = 0
-  /** The monotonic time from which a failed retry is logged. */
-  #nextErrorAt = 0
+  /** The monotonic time from which a failed retry is logged. Undefined until the pause has been logged as a warning. */
+  #nextErrorAt: number | undefined
   #cancelTimer: (() => void) | undefined
   #autoRetry = true
 
@@ -44,16 +45,23 @@ export class DiskFullStall {
     return this.error === undefined || this.#retry !== undefined
   }
 
-  pause(error: WalError): void {
+  /** `isBackpressure` only lowers the level of the log line. It can differ from one attempt to the next. */
+  pause(error: WalError, isBackpressure: boolean): void {
     const { name: directory, publisher, logger, clock } = this.#config
     const attempt = this.error === undefined ? 0 : ++this.#attempt
     this.error = error
+    if (attempt === 0) this.#nextErrorAt = undefined
     publisher.publishEvent('pause', { error, attempt })
     const fields = { directory, error, attempt, ...(error.heldBy && { heldBy: error.heldBy }) }
     const now = clock.monotonic()
-    if (attempt === 0 || now >= this.#nextErrorAt) {
-      logger[attempt === 0 ? 'warn' : 'error'](fields, 'no space left, writes paused')
-      this.#nextErrorAt = now + (attempt === 0 ? FIRST_ERROR_MS : ERROR_INTERVAL_MS)
+    if (isBackpressure) {
+      logger.debug(fields, PAUSED)
+    } else if (this.#nextErrorAt === undefined) {
+      logger.warn(fields, PAUSED)
+      this.#nextErrorAt = now + FIRST_ERROR_MS
+    } else if (now >= this.#nextErrorAt) {
+      logger.error(fields, PAUSED)
+      this.#nextErrorAt = now + ERROR_INTERVAL_MS
     }
     this.#finishRetry(error)
     this.#scheduleRetry()
@@ -73,6 +81,13 @@ export class DiskFullStall {
     this.error = undefined
     this.#attempt = 0
     this.#finishRetry(undefined)
+  }
+
+  /** The end of a pause is a warning only if the pause was one. */
+  reportResume(): void {
+    const { name: directory, publisher, logger } = this.#config
+    logger[this.#nextErrorAt === undefined ? 'debug' : 'warn']({ directory }, 'disk space available, writes resumed')
+    publisher.publishEvent('resume')
   }
 
   /** Ends the pause because the queue was discarded. */
