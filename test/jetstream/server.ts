@@ -1,5 +1,7 @@
 import { type ChildProcess, spawn } from 'node:child_process'
-import { once } from 'node:events'
+import { randomInt } from 'node:crypto'
+import { createSocket } from 'node:dgram'
+import { type EventEmitter, once } from 'node:events'
 import { rmSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:net'
 import { join } from 'node:path'
@@ -83,22 +85,36 @@ export async function killProcess(child: ChildProcess | undefined): Promise<void
   if (child?.kill('SIGKILL')) await once(child, 'close')
 }
 
-const PORTS_PER_WORKER = 1000
-const FIRST_PORT = 10_000 + (Number(process.env['VITEST_POOL_ID'] ?? process.pid) % 20) * PORTS_PER_WORKER
-/** Varies between processes, so that concurrent test runs do not try the same ports. */
-let portOffset = process.pid
+/** Below the ephemeral ports, which an outgoing connection could take before the server binds, or while it is down. */
+const FIRST_PORT = 10_000
+const END_PORT = 30_000
 
 /**
- * Each test worker has its own range below the ephemeral ports. An outgoing connection could take an ephemeral port
- * before the server binds it, or while the server is down.
+ * Returns a TCP port that no other call gets, in any process, for as long as this process lives.
+ *
+ * A probe alone cannot promise that, because the port looks free until its server has started, and during each restart.
+ * So the process also binds the UDP port with the same number, which the kernel grants only once and frees at exit.
  */
 export async function freePort(): Promise<number> {
-  for (let attempt = 0; attempt < PORTS_PER_WORKER; attempt++) {
-    const port = FIRST_PORT + (portOffset++ % PORTS_PER_WORKER)
-    const probe = createServer().listen(port, '127.0.0.1')
-    if (!(await once(probe, 'listening').catch(() => false))) continue
-    await once(probe.close(), 'close')
-    return port
+  for (let attempt = 0; attempt < 1000; attempt++) {
+    const port = randomInt(FIRST_PORT, END_PORT)
+    const reservation = createSocket('udp4').bind(port, '127.0.0.1').unref()
+    if ((await listens(reservation)) && (await isTcpPortFree(port))) return port
+    reservation.close()
   }
-  throw new Error(`No free port from ${FIRST_PORT}`)
+  throw new Error(`No free port from ${FIRST_PORT} to ${END_PORT}`)
+}
+
+async function isTcpPortFree(port: number): Promise<boolean> {
+  const probe = createServer().listen(port, '127.0.0.1')
+  if (!(await listens(probe))) return false
+  await once(probe.close(), 'close')
+  return true
+}
+
+function listens(socket: EventEmitter): Promise<boolean> {
+  return once(socket, 'listening').then(
+    () => true,
+    () => false,
+  )
 }
