@@ -6,7 +6,7 @@ import { internalsOf } from '../../src/core/internals.js'
 import type { Wal } from '../../src/core/types.js'
 import { turns, walError } from '../helpers/waiting.js'
 import { collectData, range } from '../system/contract/fixture.js'
-import { intercept } from './connections.js'
+import { intercept, withoutAnnouncements } from './connections.js'
 import { eventually, logStreamConfig, noPeriodicCheck, openFollower, openWriter, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
@@ -49,6 +49,18 @@ it('a slow follower answers key queries beside a busy writer', async () => {
   expect(version).toBeGreaterThanOrEqual(10)
   await follower.waitForCommit(version + 10)
   await Promise.all([wal.close(), appending])
+})
+
+it('a displaced writer cannot append at the version that it remembers', async () => {
+  const name = uniqueName()
+  const old = await openWriter(withoutAnnouncements(nats.nc), name, noPeriodicCheck)
+  await old.append('1', { key: 'k' })
+  await (await openWriter(nats.nc, name)).append('2', { key: 'k', expectedVersion: 1 })
+  await expect(old.append('stale', { key: 'k', expectedVersion: 1 })).rejects.toMatchObject({ fenced: true })
+
+  const reopened = await openWriter(nats.nc, name)
+  await reopened.append('3', { key: 'k', expectedVersion: 2 })
+  expect(await collectData(reopened.replay({ key: 'k' }))).toEqual(['1', '2', '3'])
 })
 
 it('producer sequences survive retention and a takeover', async () => {

@@ -46,6 +46,20 @@ describe('a writer that stays open during a restore', () => {
     expect(await storedData(nats.nc, name)).toEqual(expected)
   })
 
+  it('cannot append at a version that the restore has undone', async () => {
+    const name = uniqueName()
+    const old = await openWriter(withoutAnnouncements(nats.nc), name, { ...noPeriodicCheck, timeoutMs: 3000 })
+    await old.append('1', { key: 'k' })
+    const restore = await snapshotStream(nats.nc, `WAL_${name}`)
+    await old.append('undone', { key: 'k' })
+    await restore()
+    await rejection(old.append('stale', { key: 'k', expectedVersion: 2 }))
+    expect(old.status).toBe('failed')
+
+    await (await openWriter(nats.nc, name)).append('2', { key: 'k', expectedVersion: 1 })
+    expect(await storedData(nats.nc, name)).toEqual(['1', '2'])
+  })
+
   it('does not retry a purge on the restored stream', async () => {
     let purges = 0
     const connection = intercept(nats.nc, async (subject, send) => {
