@@ -2,7 +2,7 @@ import fc from 'fast-check'
 import type { EntryInput } from '../../../src/core/types.js'
 
 /** Keys on both sides of each condition that selects a route: ASCII, escapes in JSON, and the longest. */
-const keys = fc.oneof(
+export const keys = fc.oneof(
   fc.constantFrom('a', 'b', 'order-7', 'é', 'aé', '"', '\\', '\n', '\x7f', '👍', 'k'.repeat(255), 'é'.repeat(127)),
   fc.string({ unit: 'binary-ascii', minLength: 1, maxLength: 30 }),
 )
