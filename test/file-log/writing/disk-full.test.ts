@@ -112,6 +112,22 @@ describe('close() on a full disk', () => {
     await again.close()
   })
 
+  it('removes a failed write before its last fsync, which would make the rejected entry durable', async () => {
+    const { fs, wal } = await setUp({ sync: 'never' })
+    fs.failNth(1, {
+      error: 'ENOSPC',
+      applied: true,
+      filter: ({ kind, path }) => kind === 'write' && path.endsWith('.wal'),
+    })
+    const rejected = walError(wal.append('rejected'), 'WAL_NO_SPACE')
+    await until(() => wal.status === 'paused')
+    await Promise.all([wal.close(), rejected])
+    for (const seed of range(1, 10)) {
+      await using again = await openLog(fs.crashImage({ seed }))
+      expect(again.lastIndex).toBe(1)
+    }
+  })
+
   it('rejects if entries from submit() could not be written', async () => {
     const { disk, wal } = await setUp()
     disk.set('full')

@@ -49,10 +49,6 @@ export const WRITING: readonly Mutant[] = [
     file: 'src/file-log/writing/file-writer.ts',
     from: 'if (isHead) await this.#discardPartialWrite()',
     to: '',
-    suites: [
-      'test/system/contract/wal.test.ts',
-      'test/system/contract/wal.integration.test.ts',
-      'test/file-log/writing/disk-full.test.ts',
-    ],
+    suites: ['test/file-log/writing/disk-full.test.ts'],
   },
 ]
