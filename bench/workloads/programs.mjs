@@ -100,8 +100,7 @@ export const programJobs = [
   { ...workloadOf(accounts), title: 'A whole program: keys, a producer, deletions and a view', target: 1.8 },
   {
     ...workloadOf(dashboard),
-    title: 'A dashboard: a producer, a state store and retention',
-    target: 2,
+    title: 'A dashboard: a producer, a state store and retention, where SQLite does less work',
     isOmittedFromReadme: true,
   },
 ]
