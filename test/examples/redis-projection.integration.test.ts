@@ -106,6 +106,21 @@ it('counts each sale once with two instances, through dropped connections, a kil
   expect(second.output).toContain('view is behind its checkpoint')
 })
 
+it('does not start over if only its position was deleted', async () => {
+  const { redis, start, sell, sold } = await setUp()
+  const instance = start('a')
+  await sell(3)
+  await sold()
+  await redis.del('sold-1:position')
+  await sell(2)
+  await vi.waitUntil(() => /no position|view is behind/.test(instance.output), { timeout: 60_000 })
+  expect(instance.output).toContain('has totals but no position')
+  expect(await redis.hget('sold-1:customer:ada', 'tea')).toBe('3')
+
+  await redis.del('sold-1:customer:ada')
+  expect(await sold()).toBe(5)
+})
+
 it('repeats no part of a batch while it retries an invalid sale in it', async () => {
   const { wal, start, sell, sold } = await setUp()
   await sell(1)
