@@ -66,7 +66,7 @@ export interface ControlRecord {
   readonly snapshot: { readonly seq: number; readonly nextIndex: number; readonly bytes: number }
   /** Control records before this sequence can be purged. */
   readonly compactSeq: number
-  /** The size of the records since `compactSeq`. */
+  /** The size of the records since `compactSeq`, with their padding. */
   readonly laterBytes: number
   /** Whether the writer shut down cleanly. */
   readonly isClosed: boolean
@@ -208,6 +208,8 @@ const MAX_EPOCHS = 1000
 const MERGED_COUNTER = 0
 /** Superseded records are purged once they exceed both this size and that of a producer snapshot. */
 const COMPACTION_BYTES = 16 << 10
+/** A claim purges them from this size on, which is well within the headroom of a full stream. See StreamSpace. */
+export const CLAIM_COMPACTION_BYTES = 8 << 10
 
 export function randomId(): string {
   return randomBytes(8).toString('hex')
@@ -265,7 +267,8 @@ export function nextRecord(
   record.torn = (torn?.hasFrames ? [...record.torn, [torn.firstSeq, lastSeq] as const] : record.torn).filter(
     ([, last]) => last >= record.firstSeq,
   )
-  record.laterBytes += recordBytes(record) + FRAME_HEADER_BYTES + MESSAGE_OVERHEAD_BYTES
+  const messages = Math.max(1, record.fenceSeq - lastSeq)
+  record.laterBytes += recordBytes(record) + messages * (FRAME_HEADER_BYTES + MESSAGE_OVERHEAD_BYTES)
   const { snapshot } = record
   const compacts = record.laterBytes > Math.max(COMPACTION_BYTES, snapshot.bytes)
   const purgesProducers = record.firstSeq > snapshot.seq || record.firstIndex > snapshot.nextIndex
@@ -275,6 +278,16 @@ export function nextRecord(
   const bytes = JSON.stringify(edit ?? '').length
   const compaction = compacts && { compactSeq: seq, laterBytes: 0 }
   return { ...record, ...compaction, edit, snapshot: { seq, nextIndex: end.nextIndex, bytes } }
+}
+
+/**
+ * The fields with which the next record makes all earlier ones unnecessary. Their edits are all that a later record does
+ * not repeat, so if there are any, `edit` must be a snapshot of the producers.
+ */
+export function superseding({ lastSeq, end }: StoredState, edit?: ProducerEdit): Partial<ControlRecord> {
+  const seq = lastSeq + 1
+  const snapshot = edit && { edit, snapshot: { seq, nextIndex: end.nextIndex, bytes: JSON.stringify(edit).length } }
+  return { compactSeq: seq, laterBytes: 0, ...snapshot }
 }
 
 export function isTorn({ torn }: ControlRecord, seq: number): boolean {

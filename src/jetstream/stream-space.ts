@@ -4,7 +4,7 @@ import { invalidOption } from '../core/validate.js'
 import { type ControlRecord, recordBytes } from './control.js'
 import { FRAME_HEADER_BYTES } from './frame.js'
 
-/** A log that has paused can still store this many takeovers, truncations and closes. */
+/** A log that has paused can store this many takeovers, truncations and closes before any of them is purged. */
 const RESERVED_RECORDS = 16
 /** Upper bounds for what the server stores with each message, excluding its subject, and for a write's conditions. */
 const MESSAGE_BYTES = 110
@@ -43,7 +43,15 @@ export class StreamSpace {
     return messages.reduce((sum, { length }) => sum + length + this.#overheadBytes, CONDITION_BYTES)
   }
 
-  /** Whether writing `bytes` leaves the headroom, which includes a snapshot of the producers for a truncation. */
+  /** Whether a claim with this record fits, if it may use the headroom. */
+  fitsClaim(record: ControlRecord): boolean {
+    return this.#bytes + this.#storedBytes(recordBytes(record), record.writer.maxInFlight + 1) <= this.#maxBytes
+  }
+
+  /**
+   * Whether writing `bytes` leaves the headroom. That includes two snapshots of the producers, because one is purged
+   * only after the next is stored.
+   */
   hasRoom(bytes: number, control: ControlRecord, readProducers: () => ProducerStates): boolean {
     if (this.#maxBytes === Infinity) return true
     const producers = readProducers()
@@ -51,7 +59,11 @@ export class StreamSpace {
       let snapshotBytes = 0
       for (const id of producers.keys()) snapshotBytes += Buffer.byteLength(JSON.stringify(id)) + PRODUCER_BYTES
       const records = this.#reservedBytes(recordBytes({ ...control, edit: undefined }), control.writer.maxInFlight)
-      this.#headroom = { control, producerCount: producers.size, bytes: records + this.#storedBytes(snapshotBytes, 0) }
+      this.#headroom = {
+        control,
+        producerCount: producers.size,
+        bytes: records + 2 * this.#storedBytes(snapshotBytes, 0),
+      }
     }
     return this.#bytes + bytes + this.#headroom.bytes <= this.#maxBytes
   }

@@ -86,16 +86,6 @@ describe('a log that reaches max_bytes', () => {
     expect(await (await openWriter(nats.nc, name)).producers()).toHaveLength(1000)
   })
 
-  it('names the remedy once restarts have used up the headroom', async () => {
-    const { name, wal } = await createFullLog()
-    const restart = async () => {
-      for (const _ of range(1, 200)) await openWriter(nats.nc, name)
-    }
-    expect((await walError(restart(), 'WAL_NO_SPACE')).message).toContain(`nats stream edit WAL_${name}`)
-    await (await jetstreamManager(nats.nc)).streams.update(`WAL_${name}`, { max_bytes: 300_000 })
-    expect(await (await openWriter(nats.nc, name)).append('new')).toBe(wal.committedIndex + 1)
-  })
-
   it('resumes after the limit is raised', async () => {
     const { name, wal, pending } = await createFullLog()
     await (await jetstreamManager(nats.nc)).streams.update(`WAL_${name}`, { max_bytes: 300_000 })
