@@ -1,6 +1,7 @@
 import { getEventListeners } from 'node:events'
 import { describe, expect, test } from 'vitest'
 import type { Wal } from '../../../src/core/types.js'
+import { abortWait, countRetained } from '../../helpers/garbage.js'
 import { rejection, turns, until, walError } from '../../helpers/waiting.js'
 import { collectData, fill, range, type SimulatedFixture, type SimulatedFixtureFactory } from './fixture.js'
 
@@ -18,6 +19,38 @@ export function abortSuite(createFixture: SimulatedFixtureFactory): void {
     await turns()
     return { fixture, wal, pending }
   }
+
+  test('an aborted wait keeps nothing, and does not disturb another wait for the same index', async () => {
+    const { fixture, wal, pending } = await openBlocked()
+    const follower = await fixture.follow()
+    const consumer = wal.consumer('idle')
+    const kept = { signal: new AbortController().signal }
+    const others = [wal.waitForCommit(4), wal.waitForCommit(5, kept), wal.drained(kept)]
+    const waits: Record<string, (signal: AbortSignal) => Promise<unknown>> = {
+      'waitForCommit() of a queued entry': signal => wal.waitForCommit(4, { signal }),
+      'waitForCommit() of a future entry': signal => wal.waitForCommit(5, { signal }),
+      'waitForDurable() of a queued entry': signal => wal.waitForDurable(4, { signal }),
+      'waitForDurable() of a future entry': signal => wal.waitForDurable(6, { signal }),
+      'drained()': signal => wal.drained({ signal }),
+      'tail()': signal => wal.tail({ from: 4, signal }).next(),
+      'tail() of a key': signal => wal.tail({ key: 'quiet', signal }).next(),
+      'waitForProcessed() of the log': signal => wal.waitForProcessed('idle', 3, { signal }),
+      'waitForProcessed() of a consumer': signal => consumer.waitForProcessed(3, { signal }),
+      'waitForCommit() of a follower': signal => follower.waitForCommit(9, { signal }),
+      'waitForDurable() of a follower': signal => follower.waitForDurable(9, { signal }),
+      'tail() of a follower': signal => follower.tail({ from: 9, signal }).next(),
+    }
+    const retained: string[] = []
+    // The JetStream fixture has `durability: 'quorum'`.
+    const isSupported = ([name]: [string, unknown]) => createFixture.hasFiles !== false || !name.includes('Durable')
+    for (const [name, wait] of Object.entries(waits).filter(isSupported))
+      if ((await countRetained([await abortWait(wait)])) > 0) retained.push(name)
+
+    fixture.setDisk('ok')
+    await pending
+    await Promise.all([...others, wal.append('fifth')]).finally(() => follower.close())
+    expect(retained).toEqual([])
+  })
 
   describe('an already aborted signal', () => {
     const calls: [string, (wal: Wal<string>) => Promise<unknown>][] = [
