@@ -1,6 +1,7 @@
 import { once } from 'node:events'
 import * as fs from 'node:fs'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { json, openWal, type WalOptions } from 'walrus-wal'
 import { followFile } from '../../examples/exactly-once-ingestion/follow-file.js'
@@ -153,17 +154,30 @@ describe('followFile', () => {
     expect(await stored()).toEqual([0, 1, 2])
   })
 
-  it('refuses an overlapping call', async () => {
-    const { at, follow, stored } = await setup()
-    fs.writeFileSync(at('feed'), rows(range(0, 20_000)))
-    let second: Promise<unknown> | undefined
-    const parse = (text: string) => {
-      second ??= follow().catch(error => error.code)
-      return { data: JSON.parse(text) }
-    }
-    await follow('feed', { parse })
-    expect(await second).toBeOneOf(['WAL_PRODUCER_ACTIVE', undefined])
-    expect(await stored()).toEqual(range(0, 20_000))
+  it('does not repeat the lines that an aborted call has left in the write queue', async () => {
+    const retention = { maxBytes: 512 << 10, deleteConsumed: true, holdForConsumers: ['sink'] }
+    const { wal, at, follow } = await setup({ retention })
+    fs.writeFileSync(at('feed'), rows([1]))
+    const stopping = new AbortController()
+    const first = follow('feed', {
+      signal: stopping.signal,
+      parse(text) {
+        // These fill the log, so the line's batch stays in the queue behind them.
+        for (let i = 0; i < 6; i++) void wal.append({ n: 0, text: 'x'.repeat(200_000) })
+        return { data: JSON.parse(text) }
+      },
+    })
+    await once(wal, 'pause')
+    stopping.abort()
+    await expect(first).rejects.toThrow()
+    expect([wal.lastIndex, await wal.producers()]).toEqual([7, []])
+
+    fs.appendFileSync(at('feed'), rows([2]))
+    const second = follow()
+    await sleep(100) // Time for a read of the outdated sequence. Correct code passes with any delay.
+    void wal.consumer('sink').run(() => {})
+    await second
+    expect(wal.lastIndex).toBe(8)
   })
 
   describe('while it waits for a full log', () => {
@@ -174,10 +188,9 @@ describe('followFile', () => {
       const retention = { maxBytes: 512 << 10, deleteConsumed: true, holdForConsumers: ['sink'] }
       const rig = await setup({ retention, highWaterMark: 64 << 10, sync: 'never' })
       const { wal, at, follow } = rig
-      const stopping = new AbortController()
       fs.writeFileSync(at('feed'), rows(OLD, PADDING))
       const paused = once(wal, 'pause')
-      const waiting = follow('feed', { signal: stopping.signal })
+      const waiting = follow()
       waiting.catch(() => {})
       await paused
 
@@ -185,7 +198,6 @@ describe('followFile', () => {
       return {
         ...rig,
         waiting,
-        stopping,
         startSink: () =>
           void wal.consumer('sink').run(chunk => void delivered.push(...chunk.map(({ data }) => data.n))),
         async delivered() {
@@ -228,16 +240,9 @@ describe('followFile', () => {
       expect((await delivered()).filter(n => n >= NEW[0]!)).toEqual([])
     })
 
-    it('does not repeat the queued lines of an aborted call', async () => {
-      const { follow, waiting, stopping, startSink, delivered } = await setupWaiting()
-      stopping.abort()
-      await expect(waiting).rejects.toThrow()
-      const parse = vi.fn((text: string) => ({ data: JSON.parse(text) }))
-      const second = follow('feed', { parse })
-      // Time for a wrong read of the sequence. The test passes with any delay.
-      setTimeout(startSink, 100)
-      await second
-      expect(await delivered()).toEqual(OLD)
+    it('refuses an overlapping call', async () => {
+      const { follow } = await setupWaiting()
+      await expect(follow()).rejects.toMatchObject({ code: 'WAL_PRODUCER_ACTIVE' })
     })
   })
 })
