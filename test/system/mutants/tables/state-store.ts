@@ -135,6 +135,28 @@ export const STATE_STORE: readonly Mutant[] = [
     suites: ['test/state-store/rewrite.test.ts'],
   },
   {
+    // The fault of the mutable cells: a scan that takes a replaced item for a deleted key.
+    name: 'a state store leaves a key out of a rewrite if its deletion was taken back',
+    file: 'src/state-store/sorted-map.ts',
+    from: 'yield* [...this.#blocks[at]!.members.keys()]',
+    to: 'for (const member of [...this.#blocks[at]!.members.values()]) if (this.get(member.key) === member) yield member.key',
+    suites: ['test/state-store/surface.test.ts'],
+  },
+  {
+    name: 'a state store reads a replaced value in a range',
+    file: 'src/state-store/sorted-map.ts',
+    from: 'if (sorted !== undefined) sorted[countBelow(sorted, member.key)] = member',
+    to: '',
+    suites: ['test/state-store/surface.test.ts'],
+  },
+  {
+    name: 'a state store starts a new name at a startIndex',
+    file: 'src/state-store/start.ts',
+    from: '  assertStartsAtOne(input)\n  return { index: 1 }',
+    to: '  return { index: originIndex(internalsOf(input.wal)!.history.epochs) }',
+    suites: ['test/state-store/process.test.ts'],
+  },
+  {
     name: 'a state store keeps an interrupted rewrite in memory',
     file: 'src/state-store/recovery.ts',
     from: '!isSameItem(item, state.get(key))',
