@@ -1,4 +1,5 @@
-// The steps of docs/guides/stream-processing.md. flight-delays.ts runs them on real flights.
+// Recipes for the experimental state store, which docs/guides/stream-processing.md introduces. flight-delays.ts runs them on
+// real flights. Give openStateStore() the same two types as the step's StateTransaction, and process() an onError and an onDelete.
 import type { Entry, Wal } from 'walrus-wal'
 import type { StateStore, StateTransaction } from 'walrus-wal/state-store'
 
@@ -10,6 +11,7 @@ const isTime = (time: number) => Number.isSafeInteger(time) && time >= 0
 /** `scheduled` is in milliseconds since the Unix epoch, and `delay` is in minutes. */
 export type Flight = { id: string; origin: string; scheduled: number; delay: number }
 
+/** Types do not check stored data, so each step throws if a field is invalid. */
 export function flightOf({ data }: Entry<Flight>): Flight {
   if (typeof data.id !== 'string' || data.id === '') throw new Error('Invalid id')
   // The origin becomes a result's key, which must not be empty or too long.
@@ -18,8 +20,11 @@ export function flightOf({ data }: Entry<Flight>): Flight {
   return data
 }
 
+// ---- state for each key
+
 export type Streaks = Record<string, number>
 
+/** Alerts at an airport's third delayed flight in a row. Keys never expire, so it deletes those that it no longer needs. */
 export function alertOnDelays(entry: Entry<Flight>, tx: StateTransaction<Streaks, { id: string }>) {
   const { id, origin, delay } = flightOf(entry)
   if (delay <= 15) return tx.delete(origin)
@@ -29,11 +34,17 @@ export function alertOnDelays(entry: Entry<Flight>, tx: StateTransaction<Streaks
   if (streak === 3) tx.emit({ id }, { key: origin })
 }
 
-/** For integers of 0 or more. */
+// ---- ranges and portions
+
+/** Keys are compared as strings, so numbers need a fixed width. For integers of 0 or more. */
 export const pad = (number: number) => String(number).padStart(16, '0')
+/** The results of one transaction must fit one batch of the output, so no transaction handles more keys than this. */
 export const PORTION = 1000
 
-/** Runs one transaction after another, until `portion` finds nothing to do. */
+/**
+ * Runs one transaction after another, until `portion` finds nothing to do. No step runs while the input is quiet, so call
+ * this from a timer. Before you close the store, stop the timer and await its last call.
+ */
 export async function drain<State, Result>(
   store: StateStore<State, Result>,
   portion: (tx: StateTransaction<State, Result>) => boolean,
@@ -42,10 +53,19 @@ export async function drain<State, Result>(
   while (hasWorked) hasWorked = await store.update(portion)
 }
 
+// ---- windows by the time of the event
+
+/** Flights arrive out of order, so a day stays open until a flight arrives that is scheduled this long after its end. */
 export const GRACE = 2 * HOUR
 type Day = { origin: string; start: number; delay: number }
+/** All days before the time `watermark` are closed. `late` counts the flights that arrived after their day was closed. */
 export type Days = { watermark: number; late: number; [key: `open/${string}`]: Day }
 
+/**
+ * Emits each airport's total delay for each day. A late flight is in no result, so monitor `store.get('late')`, and choose
+ * GRACE to suit your data. If the input goes quiet, its newest day stays open. To close it, wait until the input is
+ * processed, as reportSilence() does, and then advance the watermark in an update().
+ */
 export function delayPerDay(entry: Entry<Flight>, tx: StateTransaction<Days, Day>) {
   const { origin, scheduled, delay } = flightOf(entry)
   // A time further ahead could close a day that has not ended, and make its remaining flights late.
@@ -70,8 +90,14 @@ export function emitClosedDays(tx: StateTransaction<Days, Day>) {
   return closed.length > 0
 }
 
+// ---- duplicates by id
+
 export type Seen = { previous: number; [key: `seen/${string}`]: true; [key: `since/${string}`]: string }
 
+/**
+ * Remembers an id for at least a day. It uses `entry.timestamp`, the time of the append, so that entries which are
+ * processed late give the same results as live ones.
+ */
 export function dropDuplicates(entry: Entry<Flight>, tx: StateTransaction<Seen, Flight>) {
   const flight = flightOf(entry)
   if (tx.has(`seen/${flight.id}`)) return
@@ -88,6 +114,8 @@ export function dropDuplicates(entry: Entry<Flight>, tx: StateTransaction<Seen, 
   }
 }
 
+// ---- detecting silence
+
 type Silence = { origin: string; since: number }
 type Activity = { [key: `heard/${string}`]: number; [key: `quiet/${string}`]: Silence }
 
@@ -99,7 +127,11 @@ export function noteActivity(entry: Entry<Flight>, tx: StateTransaction<Activity
   tx.set(`quiet/${pad(entry.timestamp)}/${origin}`, { origin, since: entry.timestamp })
 }
 
-/** Call this from a timer, after `store.process(flights, 'activity', noteActivity)` has started. */
+/**
+ * Call this from a timer, after `store.process(flights, 'activity', noteActivity)` has started. The order matters: it takes
+ * the time, waits until the input is processed, and only then updates. Otherwise, an airport whose flights are still
+ * waiting in the input would look silent.
+ */
 export async function reportSilence(store: StateStore<Activity, Silence>, flights: Wal<Flight>) {
   const lt = `quiet/${pad(Date.now() - HOUR)}`
   await flights.waitForProcessed('activity', flights.lastIndex)
@@ -113,6 +145,14 @@ export async function reportSilence(store: StateStore<Activity, Silence>, flight
     return silent.length > 0
   })
 }
+
+// ---- joining two logs
+//
+// These steps add the weather of its hour to each flight. Call process() on one store for each input, with different names.
+// Either input can be far ahead, so whichever side comes first waits in the state.
+//
+// The weather reports stay in the state, and so does a flight whose hour gets no report. Delete or report them once the
+// event times of both inputs have passed that hour. The clock cannot tell a missing match from an input that lags.
 
 export type Weather = { time: number; celsius: number }
 export type Sides = { [key: `weather/${string}` | `ready/${string}`]: number; [key: `waiting/${string}`]: string }

@@ -1,4 +1,4 @@
-// Runs the programs of docs/guides/durable-in-memory-state.md through kills, damage and the documented backups.
+// Runs the programs of examples/durable-in-memory-state through kills, damage and the documented backups.
 import { cpSync, mkdirSync, readdirSync, rmSync, truncateSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { afterEach, beforeAll, beforeEach, expect, it, vi } from 'vitest'

@@ -182,14 +182,6 @@ it.each([
   expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))
 })
 
-it('prints the tested flight-pipelines.ts unchanged in stream-processing.md', () => {
-  const example = readFileSync(fromRoot('examples/stream-processing/flight-pipelines.ts'), 'utf8')
-  const guide = readFileSync(fromRoot('docs/guides/stream-processing.md'), 'utf8')
-  const blocks = Array.from(guide.matchAll(/```ts[^\n]*\n(.*?)```/gs), ([, code]) => code!)
-  const steps = blocks.slice(blocks.findIndex(code => code.includes('type Flight')))
-  expect(steps.join('\n')).toBe(example.slice(example.indexOf('import ')))
-})
-
 it('prints the tested collector.ts unchanged in collector.md', () => {
   const example = sourceOf('collector/collector')
   const guide = readFileSync(fromRoot('docs/guides/collector.md'), 'utf8')

@@ -1,4 +1,4 @@
-// The steps of docs/guides/stream-processing.md, with restarts, erasure, invalid input, and more results than fit a batch.
+// The steps of examples/stream-processing, with restarts, erasure, invalid input, and more results than fit a batch.
 import { once } from 'node:events'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
