@@ -7,10 +7,10 @@ import type { Encoding, EntryInput, Wal } from 'walrus-wal'
 import { type Line, read, readLines, TruncatedError, textOf } from './read-lines.js'
 
 export interface FollowOptions<T> {
-  /** Starts the producer id of each file. If you change it or `headerLines`, every file is stored again. */
+  /** Starts the producer id of each file. If you change it, every file is stored again. */
   source: string
-  /** The number of lines before the first record of each file, not counting blank ones. They are not stored. Default: 0. */
-  headerLines?: number
+  /** Finds the first record, which identifies a file. If you change it, files can be stored again. Default: a complete JSON object. */
+  isRecord?(text: string): boolean
   /** The encoding of the log. A value that it rejects counts as an invalid line, instead of failing its whole batch. */
   encoding: Encoding<T>
   /** Converts a line, without its line ending, to an entry. Throws if the line is invalid. */
@@ -20,9 +20,12 @@ export interface FollowOptions<T> {
   signal?: AbortSignal
 }
 
+const NO_RECORD =
+  'The file is not read, because its first 1,000 lines have no record yet. If it is not JSON, set isRecord.'
 const CONFLICT =
-  'The file is not read, because it lacks lines that were stored from a file with the same first record. ' +
-  'That is harmless for an incomplete copy. Any other file needs a first record of its own.'
+  'The file is not read, because it has the same first record as a file that was read before, but differs later. ' +
+  'An incomplete copy needs no action. If the file was edited, undo the edit. ' +
+  'Otherwise, copy only the lines that were never stored to a new file.'
 
 /** Stores the complete lines that the file has gained since the last call. If it is truncated meanwhile, the call ends early. */
 export async function followFile<T>(wal: Wal<T>, path: string, options: FollowOptions<T>): Promise<void> {
@@ -32,7 +35,7 @@ export async function followFile<T>(wal: Wal<T>, path: string, options: FollowOp
   async function* newBatches(id: string, first: Line, size: number) {
     // lastSequence() does not count the batches that a failed call has left in the write queue.
     await wal.sync({ signal: options.signal })
-    let sequence = (await wal.lastSequence(id)) ?? (await sequenceAt(file, first.start))
+    let sequence = (await wal.lastSequence(id)) ?? (await sequenceAt(file, 0))
     if (offsetOf(sequence) > size || !(await isUnchanged(file, first, sequence))) throw new Error(CONFLICT)
     // Otherwise power loss could remove lines from the file that the log has. Windows cannot sync a read-only handle.
     if (offsetOf(sequence) < size && process.platform !== 'win32') await file.datasync()
@@ -50,9 +53,9 @@ export async function followFile<T>(wal: Wal<T>, path: string, options: FollowOp
 
   try {
     const { size } = await file.stat()
-    const identity = await identify(file, size, options)
-    if (identity === undefined) return
-    const { id, first } = identity
+    const { id, first, hasLines } = await identify(file, size, options)
+    if (!hasLines) return
+    if (id === undefined) throw new Error(NO_RECORD)
     // The stream locks the id before the offset is read, so an overlapping call fails with WAL_PRODUCER_ACTIVE.
     const producer = { id, sequence: (batch: object) => sequences.get(batch)!, verify: false }
     await pipeline(newBatches(id, first, size), wal.writable({ input: 'batch', producer, signal: options.signal }))
@@ -63,15 +66,23 @@ export async function followFile<T>(wal: Wal<T>, path: string, options: FollowOp
   }
 }
 
-/** Returns the file's producer id and first record, or undefined until that record is complete. */
-export async function identify<T>(file: FileHandle, size: number, { source, headerLines = 0 }: FollowOptions<T>) {
-  let skipped = 0
+/** Finds the first record and its producer id. The first line would not do, because it can be a fragment that many files share. */
+export async function identify<T>(file: FileHandle, size: number, { source, isRecord = isObject }: FollowOptions<T>) {
+  let count = 0
   for await (const lines of readLines(file, 0, size)) {
-    const first = lines.find(line => line.bytes.toString().trim() !== '' && skipped++ === headerLines)
-    if (first) return { id: `${source}:${sha256(first.bytes).toString('hex', 0, 16)}`, first }
+    for (const line of lines) {
+      if (line.bytes.toString().trim() === '') continue
+      if (++count > 1000) return { hasLines: true } // Or each scan would read all of a file that has no records.
+      try {
+        if (!isRecord(textOf(line))) continue
+        return { id: `${source}:${sha256(line.bytes).toString('hex', 0, 16)}`, first: line, hasLines: true }
+      } catch {} // The line is reported when the file is read.
+    }
   }
-  return undefined
+  return { hasLines: count > 0 }
 }
+
+const isObject = (text: string) => text.trimStart().startsWith('{') && Boolean(JSON.parse(text))
 
 function toEntries<T>(path: string, line: Line, options: FollowOptions<T>): EntryInput<T>[] {
   try {

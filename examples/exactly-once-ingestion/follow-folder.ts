@@ -1,5 +1,5 @@
 // Follows every file of a folder, and frees the producers of files that are gone, because a log can have only 1,024.
-import { open, readdir } from 'node:fs/promises'
+import { open, readdir, readlink } from 'node:fs/promises'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Wal } from 'walrus-wal'
@@ -26,8 +26,10 @@ export async function followFolder<T>(wal: Wal<T>, folder: string, options: Fold
   while (!signal?.aborted) {
     const failures = new Set<string>()
     for (const path of await list()) {
-      await followFile(wal, path, options).catch(error => {
-        if (signal?.aborted || error.code === 'ENOENT') return // The next scan finds a renamed file.
+      await followFile(wal, path, options).catch(async error => {
+        if (signal?.aborted) return
+        // The next scan finds a renamed file, but a dangling symbolic link stays unreadable.
+        if (error.code === 'ENOENT' && !(await readlink(path).catch(() => false))) return
         if (error.code === 'WAL_FAILED' || error.code === 'WAL_CLOSED') throw error
         const failure = `${path}: ${error.message}`
         if (!reported.has(failure)) onError(error, path)
@@ -64,7 +66,7 @@ async function idsOf<T>(paths: string[], options: FolderOptions<T>): Promise<Set
   for (const path of paths) {
     const file = await open(path)
     try {
-      ids.add((await identify(file, (await file.stat()).size, options))?.id)
+      ids.add((await identify(file, (await file.stat()).size, options)).id)
     } finally {
       await file.close()
     }

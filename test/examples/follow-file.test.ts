@@ -132,13 +132,62 @@ describe('followFile', () => {
     expect(parse.mock.calls).toEqual([['{"n":3}']])
   })
 
-  it('tells files with the same header apart by their first records', async () => {
-    const { at, follow, stored } = await setup()
-    for (const numbers of [[], [1, 2], [], [3, 4, 5]]) {
-      fs.writeFileSync(at('feed'), `\nheader\n${rows(numbers)}`)
-      await follow('feed', { headerLines: 1 })
+  it.each([
+    ['end of a line that copytruncate has cut', '"}\n'],
+    ['end of a nested object', '{"a":1}}\n'],
+    ['torn line', '{"n":\n'],
+    ['header', 'header\n'],
+  ])('tells files apart that begin with the same %s, and reports that line', async (_, line) => {
+    const { at, follow, stored, invalid } = await setup()
+    for (const numbers of [[1, 2], [3], [4, 5, 6]]) {
+      fs.writeFileSync(at('feed'), line + rows(numbers))
+      await follow()
     }
-    expect(await stored()).toEqual([1, 2, 3, 4, 5])
+    expect(await stored()).toEqual([1, 2, 3, 4, 5, 6])
+    expect(invalid).toEqual([0, 0, 0])
+  })
+
+  it('does not store a file again if parse starts to reject its first record', async () => {
+    const { at, follow, stored } = await setup()
+    fs.writeFileSync(at('feed'), rows([1, 2]))
+    await follow()
+    fs.appendFileSync(at('feed'), rows([3]))
+    await follow('feed', { parse: text => ({ data: JSON.parse(text.replace('1', 'invalid')) }) })
+    expect(await stored()).toEqual([1, 2, 3])
+  })
+
+  it('refuses a file that is not JSON, until isRecord describes its records', async () => {
+    const { at, follow, stored } = await setup()
+    const parse = (text: string) => ({ data: { n: Number(text) } })
+    for (const content of ['n\n1\n', 'n\n2\n3\n']) {
+      fs.writeFileSync(at('feed'), content)
+      await expect(follow('feed', { parse })).rejects.toThrow('no record')
+      await follow('feed', { parse, isRecord: text => /^\d+$/.test(text) })
+    }
+    expect(await stored()).toEqual([1, 2, 3])
+  })
+
+  it('looks for the first record in 1,000 lines only', async () => {
+    const { at, follow, stored } = await setup()
+    fs.writeFileSync(at('feed'), 'text\n'.repeat(1000) + rows([1]))
+    await expect(follow()).rejects.toThrow('no record')
+    fs.writeFileSync(at('feed'), 'text\n'.repeat(999) + rows([1]))
+    await follow()
+    expect(await stored()).toEqual([1])
+  })
+
+  it.each([
+    ['undo the edit', 'feed', [1, 2, 3, 4]],
+    ['only the lines that were never stored', 'feed.new', [4]],
+  ])('stores each line of an edited file once after the advice "%s"', async (advice, name, numbers) => {
+    const { at, follow, stored } = await setup()
+    fs.writeFileSync(at('feed'), rows([1, 2, 3]))
+    await follow()
+    fs.writeFileSync(at('feed'), rows([1, 3, 4]))
+    await expect(follow()).rejects.toThrow(advice)
+    fs.writeFileSync(at(name), rows(numbers))
+    await follow(name)
+    expect(await stored()).toEqual([1, 2, 3, 4])
   })
 
   it.each([
@@ -304,6 +353,25 @@ describe('followFolder', () => {
     expect(await wal.producers()).toHaveLength(2)
     expect((await stored()).sort()).toEqual([1, 2, 3])
     expect(errors).toEqual([expect.stringContaining('ELOOP')])
+  })
+
+  it('reports a dangling symbolic link, and frees nothing until it is removed', async () => {
+    const { wal, at, scan, errors } = await setupWithMissingFile()
+    fs.symlinkSync(at('unmounted'), at('feed.link'))
+    await scan(10)
+    expect(errors).toEqual([expect.stringContaining('ENOENT')])
+    expect(await wal.producers()).toHaveLength(2)
+    fs.rmSync(at('feed.link'))
+    await scan(3)
+    expect(await wal.producers()).toHaveLength(1)
+  })
+
+  it('reports a file without a record once, and still frees producers', async () => {
+    const { wal, at, scan, errors } = await setupWithMissingFile()
+    fs.writeFileSync(at('feed.2'), '"}\n')
+    await scan(5)
+    expect(errors).toEqual([expect.stringContaining('no record')])
+    expect(await wal.producers()).toHaveLength(1)
   })
 
   it('gets past the limit on producers by freeing those of deleted files', async () => {
