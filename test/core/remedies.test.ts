@@ -19,7 +19,7 @@ it('names json() for an object in a log without an encoding, and says that it ne
 
 it('names wal.consumer() if forwardToHttp() gets the log', async () => {
   const forwarding = forwardToHttp((await openLog()) as never, { url: 'http://127.0.0.1:1' })
-  await expect(forwarding).rejects.toThrow('Pass wal.consumer(name), got an instance of Wal.')
+  await expect(forwarding).rejects.toThrow('got an instance of Wal. Pass wal.consumer(name).')
 })
 
 it('names a wrong argument by its public type', async () => {
