@@ -66,7 +66,7 @@ export interface ControlRecord {
   readonly snapshot: { readonly seq: number; readonly nextIndex: number; readonly bytes: number }
   /** Control records before this sequence can be purged. */
   readonly compactSeq: number
-  /** The size of the records since `compactSeq`, with their padding. */
+  /** The size of the records since `compactSeq`, with their padding but without snapshots. */
   readonly laterBytes: number
   /** Whether the writer shut down cleanly. */
   readonly isClosed: boolean
@@ -268,7 +268,9 @@ export function nextRecord(
     ([, last]) => last >= record.firstSeq,
   )
   const messages = Math.max(1, record.fenceSeq - lastSeq)
-  record.laterBytes += recordBytes(record) + messages * (FRAME_HEADER_BYTES + MESSAGE_OVERHEAD_BYTES)
+  // A claim's snapshot does not count, or it would make the next truncation store another.
+  const counted = record.edit?.deleted === 'all' ? { ...record, edit: undefined } : record
+  record.laterBytes += recordBytes(counted) + messages * (FRAME_HEADER_BYTES + MESSAGE_OVERHEAD_BYTES)
   const { snapshot } = record
   const compacts = record.laterBytes > Math.max(COMPACTION_BYTES, snapshot.bytes)
   const purgesProducers = record.firstSeq > snapshot.seq || record.firstIndex > snapshot.nextIndex

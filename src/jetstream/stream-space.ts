@@ -1,7 +1,7 @@
 import type { StreamInfo } from '@nats-io/jetstream'
 import type { ProducerStates } from '../core/keys.js'
 import { invalidOption } from '../core/validate.js'
-import { type ControlRecord, recordBytes } from './control.js'
+import { type ControlRecord, type ProducerEdit, recordBytes } from './control.js'
 import { FRAME_HEADER_BYTES } from './frame.js'
 
 /** A log that has paused can store this many takeovers, truncations and closes before any of them is purged. */
@@ -43,14 +43,18 @@ export class StreamSpace {
     return messages.reduce((sum, { length }) => sum + length + this.#overheadBytes, CONDITION_BYTES)
   }
 
-  /** Whether a claim with this record fits, if it may use the headroom. */
-  fitsClaim(record: ControlRecord): boolean {
-    return this.#bytes + this.#storedBytes(recordBytes(record), record.writer.maxInFlight + 1) <= this.#maxBytes
+  /**
+   * Whether a claim may store `edit` in place of the snapshot that `control` names. It must fit, and after the purge
+   * another must fit too. Otherwise the claim would take the room of a truncation and could never give it back.
+   */
+  fitsSnapshot(control: ControlRecord, edit: ProducerEdit): boolean {
+    const bytes = this.#storedBytes(recordBytes({ ...control, edit }), control.writer.maxInFlight + 1)
+    return this.#bytes + bytes + Math.max(0, bytes - control.snapshot.bytes) <= this.#maxBytes
   }
 
   /**
-   * Whether writing `bytes` leaves the headroom. That includes two snapshots of the producers, because one is purged
-   * only after the next is stored.
+   * Whether writing `bytes` leaves the headroom. That includes three times a snapshot of the producers: for the last
+   * one, for the records after it, which can grow to its size (see nextRecord()), and for the one that replaces them.
    */
   hasRoom(bytes: number, control: ControlRecord, readProducers: () => ProducerStates): boolean {
     if (this.#maxBytes === Infinity) return true
@@ -62,7 +66,7 @@ export class StreamSpace {
       this.#headroom = {
         control,
         producerCount: producers.size,
-        bytes: records + 2 * this.#storedBytes(snapshotBytes, 0),
+        bytes: records + 3 * this.#storedBytes(snapshotBytes, 0),
       }
     }
     return this.#bytes + bytes + this.#headroom.bytes <= this.#maxBytes

@@ -41,9 +41,9 @@ describe('a log that reaches max_bytes', () => {
   const nats = oneServer()
   const options = { maxBytes: 200_000 }
 
-  async function createFullLog(prepare?: (wal: Wal<string>) => Promise<unknown>) {
+  async function createFullLog(prepare?: (wal: Wal<string>) => Promise<unknown>, maxBytes = options.maxBytes) {
     const name = uniqueName()
-    const wal = await openWriter(withoutAnnouncements(nats.nc), name, options)
+    const wal = await openWriter(withoutAnnouncements(nats.nc), name, { maxBytes })
     await prepare?.(wal)
     return { name, wal, ...(await fillUp(wal, 500)) }
   }
@@ -61,7 +61,7 @@ describe('a log that reaches max_bytes', () => {
   it('can be opened repeatedly, and the old writer stays fenced when space is freed', async () => {
     const addProducers = (wal: Wal<string>) =>
       Promise.all(range(1, 400).map(n => wal.append('', { producer: { id: `${n}`.padEnd(60), sequence: 1 } })))
-    const { name, wal, pending } = await createFullLog(addProducers)
+    const { name, wal, pending } = await createFullLog(addProducers, 260_000)
     const { committedIndex } = wal
     for (const _ of range(1, 14)) await openWriter(nats.nc, name)
     const last = await openWriter(nats.nc, name)

@@ -89,6 +89,60 @@ it('opening and closing take no lasting room in a stream without a limit', async
   await follower.waitForCommit(await (await openWriter(nats.nc, name)).append('new'))
 })
 
+describe('a full log whose snapshot of the producers is larger than the room for other records', () => {
+  const idOf = (n: number) => `${n}`.padEnd(250)
+
+  /** The first 500 entries share a message, so truncating them frees nothing. */
+  async function createLog() {
+    const name = uniqueName()
+    const wal = await openWriter(nats.nc, name, { maxBytes: 800_000, maxInFlight: 1 })
+    await wal.appendBatch(range(1, 500).map(() => ''))
+    await Promise.all(range(0, 400).map(n => wal.append('', { producer: { id: idOf(n), sequence: 1 } })))
+    await wal.deleteProducer(idOf(0))
+    const paused = new Promise(resolve => wal.once('pause', resolve))
+    while (wal.status === 'open') await Promise.race([wal.append('x'.repeat(8000)).catch(() => undefined), paused])
+    await wal.close().catch(() => undefined)
+    return name
+  }
+
+  async function restart(name: string, count: number): Promise<void> {
+    for (const _ of range(1, count)) await (await openWriter(nats.nc, name, { maxInFlight: 1 })).close()
+  }
+
+  async function expectCanBeEmptied(name: string): Promise<void> {
+    const wal = await openWriter(nats.nc, name, { maxInFlight: 1 })
+    await wal.truncateBefore(wal.committedIndex + 1)
+    expect(await streamBytes(name)).toBeLessThan(150_000)
+    expect(await (await openFollower(nats.nc, name)).producers()).toHaveLength(400)
+  }
+
+  it('keeps the room for a truncation if max_bytes was lowered to leave room for only one snapshot', async () => {
+    const name = await createLog()
+    await (await streams()).update(`WAL_${name}`, { max_bytes: (await streamBytes(name)) + 150_000 })
+    const before = await streamBytes(name)
+    await restart(name, 10)
+    expect(await streamBytes(name)).toBeLessThan(before + 30_000)
+    await expectCanBeEmptied(name)
+  })
+
+  it('needs no second snapshot for a truncation after a claim has stored one', async () => {
+    const name = await createLog()
+    const before = await streamBytes(name)
+    while ((await streamBytes(name)) < before + 100_000) await restart(name, 1)
+    await (await streams()).update(`WAL_${name}`, { max_bytes: (await streamBytes(name)) + 20_000 })
+    await expectCanBeEmptied(name)
+  })
+
+  it('survives any number of truncations that free nothing', async () => {
+    const name = await createLog()
+    const wal = await openWriter(nats.nc, name, { maxInFlight: 1 })
+    for (const index of range(2, 400)) await wal.truncateBefore(index)
+    await wal.close()
+    await restart(name, 10)
+    await expectCanBeEmptied(name)
+  })
+})
+
 describe('a stream that an earlier release has filled with control records', () => {
   async function useUpHeadroom(name: string): Promise<void> {
     const session = await Session.create('test', nats.nc, name, {})
@@ -102,7 +156,9 @@ describe('a stream that an earlier release has filled with control records', () 
   }
 
   it('is purged and opened', async () => {
-    const { name, expectUsable } = await createFullLog(wal => addProducers(wal, 3))
+    // With a key, close() stores no snapshot, whatever room is left.
+    const keyed = (wal: Wal<string>) => wal.append('', { key: 'k', producer: { id: 'p', sequence: 1 } })
+    const { name, expectUsable } = await createFullLog(keyed)
     await useUpHeadroom(name)
     await openWriter(nats.nc, name)
     await expectUsable()
