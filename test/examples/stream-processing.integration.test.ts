@@ -15,6 +15,7 @@ const VICTIMS = ['flights', 'alerts-state', 'alerts', 'days-state', 'days', 'ses
 /** Kills the process at an early commit of the log in argv, not counting recovery. Small chunks leave work for the next run. */
 const SABOTAGE = `
   import * as walrus from 'walrus-wal'
+  import * as stores from 'walrus-wal/state-store'
   const { json } = walrus
   let commitsLeft = Infinity
   async function openWal(directory, options) {
@@ -24,7 +25,7 @@ const SABOTAGE = `
     })
   }
   async function openStateStore(changelog, options) {
-    const store = await walrus.openStateStore(changelog, options)
+    const store = await stores.openStateStore(changelog, options)
     return {
       close: () => store.close(),
       update: change => store.update(change),
@@ -38,7 +39,10 @@ const SABOTAGE = `
 it('stores each result once through kills', async () => {
   const program = join(await compileExamples('stream-processing'), 'stream-processing/flight-delays.js')
   const sabotaged = program.replace(/js$/, 'sabotaged.js')
-  writeFileSync(sabotaged, readFileSync(program, 'utf8').replace(/^import .* from 'walrus-wal';/m, SABOTAGE))
+  writeFileSync(
+    sabotaged,
+    readFileSync(program, 'utf8').replace(/^import .* from 'walrus-wal';\nimport .*state-store';/m, SABOTAGE),
+  )
 
   const cwd = workingDirectory()
   const run = (...args: string[]) => runNode(args, { cwd, timeoutMs: 100_000 })
