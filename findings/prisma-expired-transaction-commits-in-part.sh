@@ -4,7 +4,7 @@
 # Expected: an interactive transaction that exceeds its timeout is rolled back as a whole.
 # Observed: Prisma sends ROLLBACK while an operation of several statements is running, and the remaining statements
 # commit by themselves. Here, an upsert with an empty update is a SELECT, which waits for a lock, and then an INSERT.
-# The caller gets error P2028, and the row is stored. With MariaDB 10.11.19, a plain upsert() can do the same.
+# The caller gets error P2028, and the row is stored.
 #
 # Output seen:
 #   transaction: P2028, rows 1
