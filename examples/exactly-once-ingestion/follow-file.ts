@@ -22,10 +22,12 @@ export interface FollowOptions<T> {
 
 const NO_RECORD =
   'The file is not read, because its first 1,000 lines have no record yet. If it is not JSON, set isRecord.'
-const CONFLICT =
-  'The file is not read, because it has the same first record as a file that was read before, but differs later. ' +
-  'An incomplete copy needs no action. If the file was edited, undo the edit. ' +
-  'Otherwise, copy only the lines that were never stored to a new file.'
+const conflict = (sequence: bigint) =>
+  new Error(
+    `The file is not read. A file with the same first record was stored up to byte ${offsetOf(sequence)}, and this one differs. ` +
+      'An incomplete copy needs no action. If the file was edited, undo the edit. ' +
+      'Otherwise, rotate it, copy only the lines that were never stored to a new file, and move it out of the folder.',
+  )
 
 /** Stores the complete lines that the file has gained since the last call. If it is truncated meanwhile, the call ends early. */
 export async function followFile<T>(wal: Wal<T>, path: string, options: FollowOptions<T>): Promise<void> {
@@ -36,14 +38,14 @@ export async function followFile<T>(wal: Wal<T>, path: string, options: FollowOp
     // lastSequence() does not count the batches that a failed call has left in the write queue.
     await wal.sync({ signal: options.signal })
     let sequence = (await wal.lastSequence(id)) ?? (await sequenceAt(file, 0))
-    if (offsetOf(sequence) > size || !(await isUnchanged(file, first, sequence))) throw new Error(CONFLICT)
+    if (offsetOf(sequence) > size || !(await isUnchanged(file, first, sequence))) throw conflict(sequence)
     // Otherwise power loss could remove lines from the file that the log has. Windows cannot sync a read-only handle.
     if (offsetOf(sequence) < size && process.platform !== 'win32') await file.datasync()
 
     for await (const lines of readLines(file, offsetOf(sequence), size)) {
       const next = await sequenceAt(file, lines.at(-1)!.end)
       // Check after the read, because the file can be replaced at any time, above all while a full log makes us wait.
-      if (!(await isUnchanged(file, first, sequence))) throw new Error(CONFLICT)
+      if (!(await isUnchanged(file, first, sequence))) throw conflict(sequence)
       const batch = { entries: lines.flatMap(line => toEntries(path, line, options)) }
       sequences.set(batch, next)
       sequence = next

@@ -31,7 +31,7 @@ export async function followFolder<T>(wal: Wal<T>, folder: string, options: Fold
         // The next scan finds a renamed file, but a dangling symbolic link stays unreadable.
         if (error.code === 'ENOENT' && !(await readlink(path).catch(() => false))) return
         if (error.code === 'WAL_FAILED' || error.code === 'WAL_CLOSED') throw error
-        const failure = `${path}: ${error.message}`
+        const failure = `${path}: ${error.message.replace(/\d/g, '')}` // Another offset is not another failure.
         if (!reported.has(failure)) onError(error, path)
         failures.add(failure)
       })
