@@ -1,5 +1,4 @@
-import type { WriterInfo } from '../src/core/report-types.js'
-import type { RecoveryReport, WalStats } from '../src/core/types.js'
+import type { RecoveryReport, WalStats, WriterInfo } from '../src/core/types/reports.js'
 import type { Forecast } from '../src/inspector-server/forecast.js'
 import type { Sample } from '../src/inspector-server/sampler.js'
 import type { consumerView } from '../src/inspector-server/source.js'

@@ -1,7 +1,7 @@
 import type { ConsumerPosition, ReadableLog } from '../core/backend.js'
 import { isErased } from '../core/erased.js'
 import { WalError } from '../core/errors.js'
-import type { EntryMetadata } from '../core/types.js'
+import type { EntryMetadata } from '../core/types/entries.js'
 import { type OmitDeleted, omitDeleted } from '../log/reading/omit-deleted.js'
 import { minimum } from '../util/arrays.js'
 

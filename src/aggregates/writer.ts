@@ -1,5 +1,5 @@
 import { internalsOf, type WalInternals } from '../core/internals.js'
-import type { Wal } from '../core/types.js'
+import type { Wal } from '../core/types/log.js'
 import { checkArgument } from '../core/validate.js'
 
 /** The log that commands run on, with the internals that they need. */

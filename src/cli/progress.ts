@@ -1,4 +1,4 @@
-import type { Progress } from '../core/types.js'
+import type { Progress } from '../core/types/reports.js'
 import type { Context } from './run.js'
 import { bytesText } from './text.js'
 

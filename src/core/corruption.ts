@@ -1,5 +1,5 @@
 import { type CorruptionKind, WalError } from './errors.js'
-import type { SegmentInfo, VerifyReport } from './types.js'
+import type { SegmentInfo, VerifyReport } from './types/reports.js'
 
 /** What a `WAL_CORRUPT` error and a `Finding` have in common. */
 interface Location {

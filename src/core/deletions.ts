@@ -6,7 +6,7 @@
  * an archive can contain the entries from both before and after that restart.
  */
 import { type Deletion, findLatest, type IndexBounds, type KeyIndex } from './keys.js'
-import type { EntryMetadata } from './types.js'
+import type { EntryMetadata } from './types/entries.js'
 
 /**
  * Whether `deleteKey()` or `deletes: 'key'` has appended this entry, so that its `data` is not an event.

@@ -1,6 +1,6 @@
 import { isDeletion } from './deletions.js'
 import type { WalInternals } from './internals.js'
-import type { EntryMetadata } from './types.js'
+import type { EntryMetadata } from './types/entries.js'
 
 /**
  * The rule of the `onDelete` option: it runs for every entry with a `firstVersion`, whatever the filters say. The main

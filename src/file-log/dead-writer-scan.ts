@@ -1,5 +1,5 @@
 import type { Format } from '../codec/record/format.js'
-import type { Logger } from '../core/types.js'
+import type { Logger } from '../core/types/opening.js'
 import type { FileSystem } from '../file-system/types.js'
 import { type CommitsEnd, findUnpublished } from '../segments/follower/unpublished.js'
 import type { FollowView } from '../segments/follower/view.js'

@@ -1,4 +1,4 @@
-import type { SegmentInfo } from '../core/types.js'
+import type { SegmentInfo } from '../core/types/reports.js'
 import type { FileSystem } from '../file-system/types.js'
 import { systemClock } from '../util/clock.js'
 

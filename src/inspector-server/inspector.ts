@@ -1,5 +1,5 @@
 import { randomBytes } from 'node:crypto'
-import type { WalReader } from '../core/types.js'
+import type { WalReader } from '../core/types/log.js'
 import { checkArgument, rules } from '../core/validate.js'
 import { systemClock } from '../util/clock.js'
 import { createHandler, handleWeb, type Inspector } from './adapters.js'

@@ -1,5 +1,5 @@
 import { WalError } from '../core/errors.js'
-import type { WalReader } from '../core/types.js'
+import type { WalReader } from '../core/types/log.js'
 import { lastEntryOf } from './entries.js'
 
 const PAGE_KEYS = 100

@@ -1,5 +1,5 @@
 import { walRules } from '../core/options.js'
-import type { WalOptions } from '../core/types.js'
+import type { WalOptions } from '../core/types/opening.js'
 import { checkOptions, invalidOption, type OptionRule, optionsOf, rules } from '../core/validate.js'
 
 export interface InspectorOptions {

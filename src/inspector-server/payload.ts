@@ -5,7 +5,7 @@ import { inspect } from 'node:util'
 import { decodeData } from '../codec/encodings/encoding.js'
 import { jsonLoss } from '../codec/encodings/json-loss.js'
 import type { AllFields } from '../core/entry.js'
-import type { Encoding, Entry, EntryMetadata } from '../core/types.js'
+import type { Encoding, Entry, EntryMetadata } from '../core/types/entries.js'
 
 export type PayloadEncoding = Encoding<never, unknown>
 

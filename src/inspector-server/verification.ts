@@ -1,4 +1,5 @@
-import type { Finding, Progress, VerifyReport, WalReader } from '../core/types.js'
+import type { WalReader } from '../core/types/log.js'
+import type { Finding, Progress, VerifyReport } from '../core/types/reports.js'
 import { systemClock } from '../util/clock.js'
 
 /** `'none'` means that the log has not been verified. Entries after `lastIndex` were committed after the run began. */

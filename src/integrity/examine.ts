@@ -1,4 +1,4 @@
-import type { VerifyOptions } from '../core/types.js'
+import type { VerifyOptions } from '../core/types/reports.js'
 import type { FileSystem } from '../file-system/types.js'
 import { type Lineage, traceLineage } from './lineage.js'
 import { linkFindings } from './lost-range.js'

@@ -1,5 +1,5 @@
 import { WalError } from '../core/errors.js'
-import type { Finding, VerifyOptions } from '../core/types.js'
+import type { Finding, VerifyOptions } from '../core/types/reports.js'
 import type { FileSystem } from '../file-system/types.js'
 import { examineLog } from './examine.js'
 

@@ -5,7 +5,7 @@ import { ATTRIBUTE_FLAGS, type EntryFields, FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION
 import { unpackAttributes } from '../codec/record/stored-payload.js'
 import { WalError } from '../core/errors.js'
 import type { CompleteEntry } from '../core/keys.js'
-import type { Entry } from '../core/types.js'
+import type { Entry } from '../core/types/entries.js'
 import { isCount } from '../util/shape.js'
 
 /*

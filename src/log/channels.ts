@@ -1,5 +1,5 @@
 import { type Channel, channel } from 'node:diagnostics_channel'
-import type { WalEvents } from '../core/types.js'
+import type { WalEvents } from '../core/types/events.js'
 
 export type ChannelName = keyof WalEvents | 'sync' | 'recovery'
 

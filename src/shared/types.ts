@@ -1,5 +1,6 @@
 import type { Caller, ServeOption } from '../calls/types.js'
-import type { AppendableWal, Wal, WalOptions } from '../core/types.js'
+import type { AppendableWal, Wal } from '../core/types/log.js'
+import type { WalOptions } from '../core/types/opening.js'
 
 /**
  * Options of `shareWal()`. The options of `openWal()` take effect while this process is the owner. `signal` aborts only

@@ -1,6 +1,7 @@
 import { dirname } from 'node:path'
 import { internalsOf } from '../core/internals.js'
-import type { BackupReport, ReadableWal, Wal } from '../core/types.js'
+import type { ReadableWal, Wal } from '../core/types/log.js'
+import type { BackupReport } from '../core/types/reports.js'
 import { absolutePath } from '../file-system/absolute-path.js'
 import { ioError } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'

@@ -1,7 +1,7 @@
 /* Explains why a call of process() has ended. */
 import type { ReadableLog } from '../core/backend.js'
 import { reasonOf, WalError } from '../core/errors.js'
-import type { EntryMetadata } from '../core/types.js'
+import type { EntryMetadata } from '../core/types/entries.js'
 
 export function failedAt({ index, key }: EntryMetadata, cause: unknown): Error {
   const message = `The step failed at entry ${index}: ${reasonOf(cause)}`

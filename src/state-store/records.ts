@@ -1,7 +1,7 @@
 /* The entries of a changelog. docs/reference/format.md specifies them. */
 import { WalError } from '../core/errors.js'
 import { parsePosition } from '../core/position.js'
-import type { Entry } from '../core/types.js'
+import type { Entry } from '../core/types/entries.js'
 import { show } from '../core/validate.js'
 import { type Check, either, hexOf, isCount, listOf, shapeOf } from '../util/shape.js'
 import type { KeyedItem } from './state.js'

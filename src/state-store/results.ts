@@ -1,5 +1,5 @@
 import { WalError } from '../core/errors.js'
-import type { ConditionalEntryOptions } from '../core/types.js'
+import type { ConditionalEntryOptions } from '../core/types/entries.js'
 import { wrongVersion } from '../log/errors.js'
 import type { EncodedResult, Output } from './output.js'
 

@@ -1,7 +1,7 @@
 import type { LogBackend } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import { internalsOf } from '../core/internals.js'
-import type { Wal } from '../core/types.js'
+import type { Wal } from '../core/types/log.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
 import { deferred } from '../util/waiters.js'
 

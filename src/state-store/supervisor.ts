@@ -1,6 +1,6 @@
 import { logClosed, reasonOf, WalError } from '../core/errors.js'
 import { type AttachedStateStore, attachedStateStores, type ChangelogInfo, internalsOf } from '../core/internals.js'
-import type { HealthReport, ReadableWal } from '../core/types.js'
+import type { HealthReport, ReadableWal } from '../core/types/log.js'
 import { show } from '../core/validate.js'
 import { health } from '../telemetry/health.js'
 import { onAbort } from '../util/abort.js'

@@ -1,5 +1,6 @@
 import type { DroppedEntries, ReaderBuffer } from '../core/backend.js'
-import type { Chunk, Entry } from '../core/types.js'
+import type { Entry } from '../core/types/entries.js'
+import type { Chunk } from '../core/types/reading.js'
 
 const EMPTY_CHUNK: Chunk<never> = Object.freeze(Object.assign([], { firstIndex: 0, lastIndex: 0 }))
 

@@ -1,7 +1,7 @@
 import type { CursorOptions, LogCursor, LogReader } from '../core/backend.js'
 import type { WalError } from '../core/errors.js'
 import type { History } from '../core/history.js'
-import type { Chunk } from '../core/types.js'
+import type { Chunk } from '../core/types/reading.js'
 
 const NO_ENTRIES: Chunk<never> = Object.freeze(Object.assign([], { firstIndex: 0, lastIndex: 0 }))
 

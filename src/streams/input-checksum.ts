@@ -2,7 +2,7 @@
 import { crc32, crc32OfAll, crc32OfU32 } from '../codec/bytes/crc32.js'
 import type { AllFields } from '../core/entry.js'
 import { MAX_KEY_BYTES } from '../core/keys.js'
-import type { EntryInput, EntryOptions } from '../core/types.js'
+import type { EntryInput, EntryOptions } from '../core/types/entries.js'
 import { types } from '../util/builtins.js'
 
 const NO_METADATA = new Uint8Array(0)

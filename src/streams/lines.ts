@@ -1,5 +1,5 @@
 import type { Transform as NodeTransform, TransformCallback } from 'node:stream'
-import type { LinesOptions } from '../core/types.js'
+import type { LinesOptions } from '../core/types/write-streams.js'
 import { checkOptions } from '../core/validate.js'
 import { LineSplitter, type Lines, lineRules } from './line-splitter.js'
 import { Transform } from './node-stream.js'

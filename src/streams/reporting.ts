@@ -1,4 +1,4 @@
-import type { StreamReport, WalWritable } from '../core/types.js'
+import type { StreamReport, WalWritable } from '../core/types/write-streams.js'
 import type { Appender } from './appender.js'
 
 type Reporting = Pick<WalWritable, keyof StreamReport | 'unterminatedBytes' | 'settled'>

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { TextRun } from '../../src/codec/encodings/text-run.js'
-import type { Entry } from '../../src/core/types.js'
+import type { Entry } from '../../src/core/types/entries.js'
 
 /** Creates entries in one buffer, separated by `gap` non-text bytes. */
 function entriesOf(texts: readonly string[], gap: number): Entry<Buffer>[] {

@@ -2,7 +2,9 @@
 
 import { describe, expect, it } from 'vitest'
 import { json } from '../../src/codec/encodings/encoding.js'
-import type { Chunk, Entry, RunOptions } from '../../src/core/types.js'
+import type { RunOptions } from '../../src/core/types/consumers.js'
+import type { Entry } from '../../src/core/types/entries.js'
+import type { Chunk } from '../../src/core/types/reading.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { ManualClock } from '../helpers/manual-clock.js'

@@ -2,7 +2,7 @@
 
 import { describe, expect, it, vi } from 'vitest'
 import { internalsOf } from '../../src/core/internals.js'
-import type { Wal } from '../../src/core/types.js'
+import type { Wal } from '../../src/core/types/log.js'
 import { deferred } from '../../src/util/waiters.js'
 import { turns, walError } from '../helpers/waiting.js'
 import { filled, fillKeys, keysDown, MODES, start } from './fixtures.js'

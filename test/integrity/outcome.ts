@@ -1,4 +1,5 @@
-import type { RecoveryReport, WalOptions } from '../../src/core/types.js'
+import type { WalOptions } from '../../src/core/types/opening.js'
+import type { RecoveryReport } from '../../src/core/types/reports.js'
 import { WalError } from '../../src/index.js'
 import type { SimulatedFileSystem } from '../../src/testing/index.js'
 import { openBytes } from '../helpers/open-log.js'

@@ -1,7 +1,7 @@
 import { ClosedConnectionError } from '@nats-io/nats-core'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { copyWal } from '../../src/admin/copy.js'
-import type { WalReader } from '../../src/core/types.js'
+import type { WalReader } from '../../src/core/types/log.js'
 import { LogStream } from '../../src/jetstream/log-stream.js'
 import { Session } from '../../src/jetstream/session.js'
 import { rejection, walError } from '../helpers/waiting.js'

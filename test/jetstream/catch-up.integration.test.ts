@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import type { Entry } from '../../src/core/types.js'
+import type { Entry } from '../../src/core/types/entries.js'
 import { range } from '../system/contract/fixture.js'
 import { eventually, openFollower, openWriter, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'

@@ -1,6 +1,6 @@
 import { jetstreamManager } from '@nats-io/jetstream'
 import { describe, expect, it } from 'vitest'
-import type { Wal, WalReader } from '../../src/core/types.js'
+import type { Wal, WalReader } from '../../src/core/types/log.js'
 import { emptyState } from '../../src/jetstream/control.js'
 import { LogStream } from '../../src/jetstream/log-stream.js'
 import { Session } from '../../src/jetstream/session.js'

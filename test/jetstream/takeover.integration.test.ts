@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, it } from 'vitest'
 import type { WalError } from '../../src/core/errors.js'
-import type { Wal } from '../../src/core/types.js'
+import type { Wal } from '../../src/core/types/log.js'
 import { rejection, walError } from '../helpers/waiting.js'
 import { range } from '../system/contract/fixture.js'
 import { connectThroughProxy, Gate, intercept } from './connections.js'

@@ -3,7 +3,7 @@ import * as v from 'valibot'
 import { expectTypeOf, test } from 'vitest'
 import { z } from 'zod'
 import { bytes, json, text } from '../../src/codec/encodings/encoding.js'
-import type { Encoding } from '../../src/core/types.js'
+import type { Encoding } from '../../src/core/types/entries.js'
 
 interface Flight {
   origin: string

@@ -1,4 +1,4 @@
-import type { Entry } from '../../core/types.js'
+import type { Entry } from '../../core/types/entries.js'
 import { type BufferLocation, BufferView } from '../bytes/buffers.js'
 import type { Window } from '../bytes/memory.js'
 import { readU64 } from '../bytes/u64.js'

@@ -1,4 +1,4 @@
-import type { Encoding } from '../../core/types.js'
+import type { Encoding } from '../../core/types/entries.js'
 import { bytes, json, text } from './encoding.js'
 import { structured } from './structured.js'
 

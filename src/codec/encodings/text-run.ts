@@ -1,4 +1,4 @@
-import type { Entry } from '../../core/types.js'
+import type { Entry } from '../../core/types/entries.js'
 import { EntryRef } from '../binary/entry-ref.js'
 import type { Window } from '../bytes/memory.js'
 import { HEADS_AT, wasmCodec } from '../bytes/wasm.js'

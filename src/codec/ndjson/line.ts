@@ -1,5 +1,5 @@
 import type { CompleteEntry } from '../../core/keys.js'
-import type { Entry } from '../../core/types.js'
+import type { Entry } from '../../core/types/entries.js'
 import type { Window } from '../bytes/memory.js'
 import { ATTRIBUTE_FLAGS, type EntryFields } from '../record/format.js'
 import { type Attributes, storedPayload, tryUnpackAttributes } from '../record/stored-payload.js'

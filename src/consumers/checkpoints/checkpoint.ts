@@ -3,7 +3,7 @@ import { isRemoteStore, type RemoteCheckpointStore } from '../../core/backend.js
 import { settledIndex } from '../../core/capabilities.js'
 import { describeError, invariantViolation, isError, logClosed, WalError } from '../../core/errors.js'
 import { lossAt, positionAt } from '../../core/position.js'
-import type { ConsumerInfo } from '../../core/types.js'
+import type { ConsumerInfo } from '../../core/types/consumers.js'
 import { show } from '../../core/validate.js'
 import { abortable } from '../../util/abort.js'
 import type { Clock } from '../../util/clock.js'

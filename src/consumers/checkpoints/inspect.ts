@@ -1,4 +1,5 @@
-import type { ConsumerInfo, Finding, SegmentInfo } from '../../core/types.js'
+import type { ConsumerInfo } from '../../core/types/consumers.js'
+import type { Finding, SegmentInfo } from '../../core/types/reports.js'
 import { isMissing } from '../../file-system/errno.js'
 import { assertNotLinkedSync } from '../../file-system/linked-directory.js'
 import type { FileSystem } from '../../file-system/types.js'

@@ -1,6 +1,6 @@
 import { WalError } from '../../core/errors.js'
 import { STATE_STORE_NAME } from '../../core/internals.js'
-import type { ConsumerWaitOptions } from '../../core/types.js'
+import type { ConsumerWaitOptions } from '../../core/types/consumers.js'
 import {
   CONSUMER_NAME,
   checkArgument,

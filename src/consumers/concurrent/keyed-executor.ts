@@ -1,5 +1,5 @@
 import type { Hint, Position } from '../../core/backend.js'
-import type { ConsumerInfo } from '../../core/types.js'
+import type { ConsumerInfo } from '../../core/types/consumers.js'
 import type { Clock } from '../../util/clock.js'
 import type { DeliveryStatus } from '../state/delivery-status.js'
 import { RetryState } from '../state/retry-state.js'

@@ -1,7 +1,8 @@
 import { EntryRef } from '../../codec/binary/entry-ref.js'
 import type { Decoder } from '../../codec/encodings/encoding.js'
 import { copyEntry, type StoredEntry } from '../../core/entry.js'
-import type { Entry, FailedEntry } from '../../core/types.js'
+import type { FailedEntry } from '../../core/types/consumers.js'
+import type { Entry } from '../../core/types/entries.js'
 
 /** Returns an entry that shares no mutable state with `stored`. `text` is the payload as a string, if known. */
 export function decodeWith<T>(decoder: Decoder<T> | undefined, stored: StoredEntry, text?: string): Entry<T> {

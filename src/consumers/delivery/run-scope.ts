@@ -1,5 +1,6 @@
 import type { StoredEntry } from '../../core/entry.js'
-import type { Entry, RunOptions } from '../../core/types.js'
+import type { RunOptions } from '../../core/types/consumers.js'
+import type { Entry } from '../../core/types/entries.js'
 import type { ConsumerReader } from '../state/reader.js'
 import type { ConsumerState } from '../state/state.js'
 import type { ErrorPolicy } from './error-policy.js'

@@ -1,4 +1,4 @@
-import type { RunOptions } from '../../core/types.js'
+import type { RunOptions } from '../../core/types/consumers.js'
 import type { ConsumerReader } from '../state/reader.js'
 import type { RunScope } from './run-scope.js'
 

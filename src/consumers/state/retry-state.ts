@@ -1,4 +1,4 @@
-import type { RetryingKey } from '../../core/types.js'
+import type { RetryingKey } from '../../core/types/consumers.js'
 
 /** What is retried, where that matters: a `'chunk'` may be too large, and a `'pause'` is one that the sink has asked for. */
 export type RetryReason = 'chunk' | 'pause'

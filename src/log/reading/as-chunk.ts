@@ -1,4 +1,5 @@
-import type { Chunk, Entry } from '../../core/types.js'
+import type { Entry } from '../../core/types/entries.js'
+import type { Chunk } from '../../core/types/reading.js'
 
 /**
  * Turns an array into a chunk in place. The indexes give the range that was scanned, including filtered-out entries.

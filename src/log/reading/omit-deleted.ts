@@ -2,7 +2,7 @@ import type { ReadableLog } from '../../core/backend.js'
 import { findDeletion, hides } from '../../core/deletions.js'
 import { markErased } from '../../core/erased.js'
 import type { Deletion } from '../../core/keys.js'
-import type { Entry } from '../../core/types.js'
+import type { Entry } from '../../core/types/entries.js'
 
 const MAX_CACHED_KEYS = 65_536
 

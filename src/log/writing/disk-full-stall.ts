@@ -1,5 +1,5 @@
 import type { WalError } from '../../core/errors.js'
-import type { Logger } from '../../core/types.js'
+import type { Logger } from '../../core/types/opening.js'
 import { backoffDelay } from '../../util/backoff.js'
 import type { Clock } from '../../util/clock.js'
 import { type Deferred, deferred } from '../../util/waiters.js'

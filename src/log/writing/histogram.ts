@@ -1,4 +1,4 @@
-import type { Histogram } from '../../core/types.js'
+import type { Histogram } from '../../core/types/reports.js'
 
 /** Quantiles are accurate to within 9%. */
 const BUCKETS_PER_DOUBLING = 8

@@ -1,4 +1,4 @@
-import type { Logger } from '../../core/types.js'
+import type { Logger } from '../../core/types/opening.js'
 import { removeIfExists } from '../../file-system/remove-file.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { type Catalog, cacheNames, segmentNameForIndex } from '../model/name.js'

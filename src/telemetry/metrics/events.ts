@@ -1,6 +1,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { canAppend, internalsOf } from '../../core/internals.js'
-import type { DropInfo, WalEvents, WalReader } from '../../core/types.js'
+import type { DropInfo, WalEvents } from '../../core/types/events.js'
+import type { WalReader } from '../../core/types/log.js'
 import { checkArgument, rules } from '../../core/validate.js'
 import { METRICS, type MetricName } from './list.js'
 

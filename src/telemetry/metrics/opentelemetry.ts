@@ -1,5 +1,5 @@
 import type { BatchObservableCallback, Counter, Histogram, Meter, Observable } from '@opentelemetry/api'
-import type { WalReader } from '../../core/types.js'
+import type { WalReader } from '../../core/types/log.js'
 import { recordEvents } from './events.js'
 import { type GaugeSample, readGauges } from './gauges.js'
 import { METRICS, type MetricName } from './list.js'

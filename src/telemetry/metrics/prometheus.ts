@@ -1,4 +1,4 @@
-import type { WalReader } from '../../core/types.js'
+import type { WalReader } from '../../core/types/log.js'
 import { recordEvents } from './events.js'
 import { readGauges } from './gauges.js'
 import { METRICS, type MetricDefinition, type MetricName } from './list.js'

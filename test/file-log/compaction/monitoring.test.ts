@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import { decodeManifest, encodeManifest } from '../../../src/codec/metadata/manifest.js'
-import type { Wal } from '../../../src/core/types.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import { readManifest } from '../../../src/segments/catalog/load.js'
 import { readGauges } from '../../../src/telemetry/metrics/gauges.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'

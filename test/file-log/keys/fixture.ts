@@ -1,5 +1,5 @@
 import { expect } from 'vitest'
-import type { Wal, WalReader } from '../../../src/core/types.js'
+import type { Wal, WalReader } from '../../../src/core/types/log.js'
 
 export const FORMATS = ['binary', 'ndjson'] as const
 

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { internalsOf } from '../../../src/core/internals.js'
-import type { Wal } from '../../../src/core/types.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import { json } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { openLog } from '../../helpers/open-log.js'

@@ -1,7 +1,7 @@
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { Window } from '../../../src/codec/bytes/memory.js'
 import type { CompleteEntry } from '../../../src/core/keys.js'
-import type { Entry, EntryMetadata } from '../../../src/core/types.js'
+import type { Entry, EntryMetadata } from '../../../src/core/types/entries.js'
 import { EntryCache } from '../../../src/file-log/reading/entry-cache.js'
 import { OffsetTables } from '../../../src/file-log/reading/offset-tables.js'
 import { followWal, json, text } from '../../../src/index.js'

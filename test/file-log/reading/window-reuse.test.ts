@@ -1,5 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import type { Encoding, ReadOptions } from '../../../src/core/types.js'
+import type { Encoding } from '../../../src/core/types/entries.js'
+import type { ReadOptions } from '../../../src/core/types/reading.js'
 import { bytes, json, text } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { openLog } from '../../helpers/open-log.js'

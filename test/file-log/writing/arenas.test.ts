@@ -1,7 +1,7 @@
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { wasmCodec } from '../../../src/codec/bytes/wasm.js'
 import { sizes } from '../../../src/core/tuning.js'
-import type { Wal } from '../../../src/core/types.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import { acquireArena, releaseArena } from '../../../src/file-log/writing/arena.js'
 import { DiskSwitch } from '../../../src/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import type { WalOptions } from '../../../src/core/types.js'
+import type { WalOptions } from '../../../src/core/types/opening.js'
 import { DiskSwitch } from '../../../src/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { ManualClock } from '../../helpers/manual-clock.js'

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import type { Wal } from '../../../src/core/types.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { nextTurn } from '../../../src/util/timers.js'
 import { ManualClock } from '../../helpers/manual-clock.js'

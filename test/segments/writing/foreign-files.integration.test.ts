@@ -3,7 +3,7 @@ import { cpSync, lstatSync, mkdirSync, readdirSync, rmSync, symlinkSync, writeFi
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { trimWal } from '../../../src/admin/index.js'
-import type { Wal } from '../../../src/core/types.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import { snapshotStore } from '../../../src/snapshots/store.js'
 import { expectToolsAgree } from '../../helpers/agreement.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'

@@ -20,7 +20,7 @@ import {
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { verifyWal } from '../../../src/admin/index.js'
-import type { WalOptions } from '../../../src/core/types.js'
+import type { WalOptions } from '../../../src/core/types/opening.js'
 import { nodeFileSystem } from '../../../src/file-system/node.js'
 import type { FileSystem } from '../../../src/file-system/types.js'
 import { expectToolsAgree } from '../../helpers/agreement.js'

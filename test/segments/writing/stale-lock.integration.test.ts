@@ -12,7 +12,7 @@ import {
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { trimWal } from '../../../src/admin/trim.js'
-import type { Wal } from '../../../src/core/types.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import { nodeFileSystem } from '../../../src/file-system/node.js'
 import type { FileSystem } from '../../../src/file-system/types.js'
 import { repairWal } from '../../../src/integrity/repair.js'

@@ -1,6 +1,6 @@
 import { getEventListeners } from 'node:events'
 import { describe, expect, test } from 'vitest'
-import type { Wal } from '../../../src/core/types.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import { abortWait, countRetained } from '../../helpers/garbage.js'
 import { rejection, turns, until, walError } from '../../helpers/waiting.js'
 import { collectData, fill, range, type SimulatedFixture, type SimulatedFixtureFactory } from './fixture.js'

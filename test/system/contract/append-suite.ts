@@ -1,6 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import { bytes, json, text } from '../../../src/codec/encodings/encoding.js'
-import type { Encoding, Wal } from '../../../src/core/types.js'
+import type { Encoding } from '../../../src/core/types/entries.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import { rejection, turns, walError } from '../../helpers/waiting.js'
 import { appendEach, collectData, collectEntries, type FixtureFactory, fileLogTest, fill, range } from './fixture.js'
 

@@ -1,7 +1,7 @@
 import { once } from 'node:events'
 import { describe, expect, test } from 'vitest'
 import { bytes } from '../../../src/codec/encodings/encoding.js'
-import type { Wal } from '../../../src/core/types.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import type { File } from '../../../src/testing/index.js'
 import { rejection, turns, until, walError } from '../../helpers/waiting.js'
 import {

@@ -3,7 +3,7 @@ import { expect, test, vi } from 'vitest'
 import { aggregates } from '../../../src/aggregates/aggregates.js'
 import { type CommandContext, command } from '../../../src/aggregates/command.js'
 import { WalError } from '../../../src/core/errors.js'
-import type { Wal } from '../../../src/core/types.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import { walError } from '../../helpers/waiting.js'
 
 function evolve(state: string, event: string): string {

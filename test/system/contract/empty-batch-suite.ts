@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import type { LogBackend } from '../../../src/core/backend.js'
 import { internalsOf } from '../../../src/core/internals.js'
-import type { Wal } from '../../../src/core/types.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import { walError } from '../../helpers/waiting.js'
 import { collectData, type FixtureFactory, fileLogTest } from './fixture.js'
 

@@ -1,7 +1,7 @@
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
-import type { EntryOptions } from '../../../src/core/types.js'
+import type { EntryOptions } from '../../../src/core/types/entries.js'
 import { walError } from '../../helpers/waiting.js'
 import { collectEntries, type FixtureFactory } from './fixture.js'
 

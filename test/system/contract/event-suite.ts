@@ -1,6 +1,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import type { Wal, WalEvents } from '../../../src/core/types.js'
+import type { WalEvents } from '../../../src/core/types/events.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import { turns, until, walError } from '../../helpers/waiting.js'
 import { fileLogTest, fill, type SimulatedFixtureFactory } from './fixture.js'
 

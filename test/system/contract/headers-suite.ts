@@ -1,7 +1,8 @@
 import { runInNewContext } from 'node:vm'
 import { describe, expect, test } from 'vitest'
 import { bytes, json } from '../../../src/codec/encodings/encoding.js'
-import type { Entry, Wal } from '../../../src/core/types.js'
+import type { Entry } from '../../../src/core/types/entries.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import { rejection, walError } from '../../helpers/waiting.js'
 import { collectEntries, type FixtureFactory, range } from './fixture.js'
 

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { Wal } from '../../../src/core/types.js'
+import type { Wal } from '../../../src/core/types/log.js'
 import { until, walError } from '../../helpers/waiting.js'
 import { collectData, collectIndexes, range, type SimulatedFixtureFactory } from './fixture.js'
 

@@ -1,6 +1,6 @@
 import type { LogBackend } from '../../../src/core/backend.js'
 import { internalsOf } from '../../../src/core/internals.js'
-import type { EntryInput } from '../../../src/core/types.js'
+import type { EntryInput } from '../../../src/core/types/entries.js'
 import type { SimulatedFixtureFactory } from './fixture.js'
 
 const key = 'only'

@@ -1,6 +1,8 @@
 import { describe, expect, test } from 'vitest'
 import { bytes, text } from '../../../src/codec/encodings/encoding.js'
-import type { EntryMetadata, From, Wal } from '../../../src/core/types.js'
+import type { EntryMetadata } from '../../../src/core/types/entries.js'
+import type { Wal } from '../../../src/core/types/log.js'
+import type { From } from '../../../src/core/types/reading.js'
 import { walError } from '../../helpers/waiting.js'
 import {
   collectChunks,

@@ -1,7 +1,8 @@
 import { Subject } from 'rxjs'
 import { describe, expect, test } from 'vitest'
 import { bytes } from '../../../src/codec/encodings/encoding.js'
-import type { Trigger, Wal } from '../../../src/core/types.js'
+import type { Wal } from '../../../src/core/types/log.js'
+import type { Trigger } from '../../../src/core/types/opening.js'
 import { turns, until, walError } from '../../helpers/waiting.js'
 import { appendEach, collectData, collectIndexes, fill, range, type SimulatedFixtureFactory } from './fixture.js'
 

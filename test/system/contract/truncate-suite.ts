@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { Cursor } from '../../../src/core/types.js'
+import type { Cursor } from '../../../src/core/types/reading.js'
 import { rejection, turns, until, walError } from '../../helpers/waiting.js'
 import {
   appendEach,

@@ -1,5 +1,6 @@
 import { text } from '../../../src/codec/encodings/encoding.js'
-import type { Encoding, WalReader } from '../../../src/core/types.js'
+import type { Encoding } from '../../../src/core/types/entries.js'
+import type { WalReader } from '../../../src/core/types/log.js'
 import { follow } from '../../../src/file-log/follow.js'
 import { ImmediateClock } from '../../helpers/immediate-clock.js'
 import { DIRECTORY, type Harness } from './harness.js'

@@ -1,7 +1,8 @@
 import assert from 'node:assert/strict'
 import { isErased } from '../../../src/core/erased.js'
 import { internalsOf } from '../../../src/core/internals.js'
-import type { Entry, WalReader } from '../../../src/core/types.js'
+import type { Entry } from '../../../src/core/types/entries.js'
+import type { WalReader } from '../../../src/core/types/log.js'
 import { deletedEntries, firstVersionOf, type LogState, type ModelEntry } from './oracle.js'
 
 /** The keys that workloads and fuzzer programs use. */

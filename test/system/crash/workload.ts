@@ -1,5 +1,5 @@
 import { resize } from '../../../src/core/tuning.js'
-import type { WalOptions } from '../../../src/core/types.js'
+import type { WalOptions } from '../../../src/core/types/opening.js'
 import { SMALL, UNOPTIMIZED } from '../../helpers/tuning.js'
 import type { Harness } from './harness.js'
 

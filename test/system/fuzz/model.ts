@@ -1,5 +1,6 @@
 import assert from 'node:assert/strict'
-import type { Entry, WalReader } from '../../../src/core/types.js'
+import type { Entry } from '../../../src/core/types/entries.js'
+import type { WalReader } from '../../../src/core/types/log.js'
 import {
   type Change,
   deletedEntries,

@@ -1,4 +1,4 @@
-import type { WalOptions } from '../../../src/core/types.js'
+import type { WalOptions } from '../../../src/core/types/opening.js'
 import { Random } from '../../../src/testing/simulation/random.js'
 
 const WEIGHTS = {

@@ -2,7 +2,7 @@ import { type ChildProcess, execFileSync, spawn } from 'node:child_process'
 import { existsSync, mkdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import type { WalOptions } from '../../../src/core/types.js'
+import type { WalOptions } from '../../../src/core/types/opening.js'
 import { openBytes } from '../../helpers/open-log.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 

@@ -1,6 +1,7 @@
 import { inspectWal } from '../../../../src/admin/inspect.js'
 import { WalError } from '../../../../src/core/errors.js'
-import type { Finding, WalReader } from '../../../../src/core/types.js'
+import type { WalReader } from '../../../../src/core/types/log.js'
+import type { Finding } from '../../../../src/core/types/reports.js'
 import { follow } from '../../../../src/file-log/follow.js'
 import { repairWal } from '../../../../src/integrity/repair.js'
 import { verifyWith } from '../../../../src/integrity/verify.js'

@@ -1,5 +1,7 @@
 import { text } from '../../../../src/codec/encodings/encoding.js'
-import type { Encoding, Wal, WalOptions } from '../../../../src/core/types.js'
+import type { Encoding } from '../../../../src/core/types/entries.js'
+import type { Wal } from '../../../../src/core/types/log.js'
+import type { WalOptions } from '../../../../src/core/types/opening.js'
 import { openWith } from '../../../../src/file-log/open.js'
 import { SimulatedFileSystem } from '../../../../src/testing/simulated.js'
 import type { Clock } from '../../../../src/util/clock.js'

@@ -1,5 +1,5 @@
-/** Public types for reports and statistics, re-exported by types.ts. */
-import type { CorruptionKind, WalError } from './errors.js'
+/** Public types for reports and statistics. */
+import type { CorruptionKind, WalError } from '../errors.js'
 
 /** A range of consecutive entries. */
 export interface IndexRange {

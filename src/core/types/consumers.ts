@@ -1,0 +1,351 @@
+/** Public types for consumers and their runs. */
+
+import type { EventEmitter } from 'node:events'
+import type { Entry, EntryMetadata, EntryOptions } from './entries.js'
+import type { Chunk, From, WalIterator } from './reading.js'
+
+/** Options for `consumer()`. */
+export interface ConsumerOptions<T = unknown> {
+  /**
+   * Where to start if there is no checkpoint. A `{ position }` records progress itself, so it also replaces an existing
+   * checkpoint, as `seek()` does. Default: `'start'`.
+   */
+  from?: From | undefined
+  /** Directory for the checkpoint. Required on a follower. Default: inside the log directory. */
+  directory?: string | undefined
+  /**
+   * Minimum time between automatic checkpoint writes, in milliseconds. They do not sync the log, so they advance only
+   * as far as `durableIndex`. A log that needs the space stores the checkpoint sooner.
+   * @defaultValue 20 per open consumer of the log, but at least 100 and at most 5,000.
+   */
+  checkpointIntervalMs?: number | undefined
+  /**
+   * `health()` fails if this consumer is open, and has waited this many milliseconds (plus `lingerMs`) for a successful
+   * call. Giving up an entry does not end the wait. `Infinity` disables the check. Default: 60,000.
+   */
+  stallTimeoutMs?: number | undefined
+  /** Return false to skip the entry. */
+  filter?: ((entry: Entry<T>) => boolean) | undefined
+  /**
+   * Delivers only the entries whose key starts with this text. The checkpoint still passes the others. An explicit
+   * `undefined` fails with `WAL_INVALID_OPTION`. To deliver every entry, omit the option.
+   */
+  keyPrefix?: string
+  /** Filters on metadata before the payload is decoded. Return false to skip the entry. */
+  filterMetadata?: ((metadata: EntryMetadata) => boolean) | undefined
+  /** Skips ranges that `repairWal()` recorded as lost instead of failing with `WAL_CORRUPT`. Default: false. */
+  skipGaps?: boolean | undefined
+}
+
+/** Options for `WalConsumer.chunks()`. */
+export interface ConsumerReadOptions {
+  /** See {@link ReadOptions.chunkMaxEntries}. */
+  chunkMaxEntries?: number | undefined
+  /** See {@link ReadOptions.chunkMaxBytes}. Unless this is set, a backlog on disk comes in chunks of about 128 KiB. */
+  chunkMaxBytes?: number | undefined
+  signal?: AbortSignal | undefined
+  /** Whether waiting for new entries keeps the process alive. Default: true. */
+  ref?: boolean | undefined
+}
+
+/** Options for `waitForProcessed()` and `waitForCaughtUp()`. */
+export interface ConsumerWaitOptions {
+  /** Rejects with `WAL_TIMEOUT` after this many milliseconds. Default: no timeout. */
+  timeoutMs?: number | undefined
+  signal?: AbortSignal | undefined
+  /** Whether the wait keeps the process alive. Default: true. */
+  ref?: boolean | undefined
+}
+
+/** A chunk with the position to resume from once it is processed. */
+export type ConsumerChunk<T> = Chunk<T> & { readonly position: string }
+
+/** The second argument of a `run()` handler. */
+export interface HandlerContext {
+  /**
+   * Aborted by the run's `signal`, by `close()` and by `handlerTimeoutMs`. If it is aborted when the handler returns,
+   * none of its entries count as processed.
+   */
+  readonly signal: AbortSignal
+  /**
+   * The position to resume from once this chunk is processed. With `concurrency`, it is the position before the oldest
+   * unfinished entry, so resuming from it can repeat entries but never skips one.
+   */
+  readonly position: string
+  /** The id that `wal.entryId()` resolves with, for an entry of this chunk, even if it has been truncated since. */
+  readonly entryId: (entry: { readonly index: number }) => string
+}
+
+/**
+ * A fresh copy of an entry that failed. If decoding, validation or upcasting failed, it has the stored `bytes` instead
+ * of `data`.
+ */
+export type FailedEntry<T> = (Entry<T> & { bytes?: undefined }) | (Entry<undefined> & { bytes: Buffer })
+
+/** The action to take when a handler fails. */
+export type RunDecision = 'stop' | 'retry' | 'split' | 'skip' | 'dead-letter'
+
+/**
+ * The answer of `onError` to a sink that is throttling. The same chunk is repeated after `retryAfterMs` milliseconds or
+ * the backoff, whichever is longer, and never shrinks. NaN, as from a missing header, leaves only the backoff.
+ */
+export interface RetryAfter {
+  retryAfterMs: number
+}
+
+/** A destination for entries that could not be processed. Any `Wal` or shared log qualifies. */
+export interface DeadLetterLog<T> {
+  append(data: T, options?: EntryOptions): Promise<number>
+  /** Without it, the entry must be durable when `append()` resolves, as in a shared log. */
+  waitForDurable?(index: number): Promise<void>
+}
+
+/** Options for `WalConsumer.run()`. */
+export interface RunOptions<T> {
+  /** See {@link ReadOptions.chunkMaxEntries}. */
+  chunkMaxEntries?: number | undefined
+  /** See {@link ReadOptions.chunkMaxBytes}. Unless this is set, a backlog on disk comes in chunks of about 128 KiB. */
+  chunkMaxBytes?: number | undefined
+  /** Stops the run and aborts `context.signal`, so the current chunk is redelivered later. See also `drain()`. */
+  signal?: AbortSignal | undefined
+  /**
+   * Aborts `context.signal` after a handler call has run for this many milliseconds. Once the call settles, it counts
+   * as failed with `WAL_TIMEOUT`. Until then, its key stays blocked. Default: no timeout.
+   */
+  handlerTimeoutMs?: number | undefined
+  /**
+   * Decides about the chunk of a failed call.
+   *
+   * - `'stop'` rejects the run without calling the handler again.
+   * - `'retry'` repeats the chunk after a backoff. It is halved only if `handlerTimeoutMs` ended the call, so keep
+   *   `chunkMaxBytes` below the size limit of the sink.
+   * - `'split'` halves the chunk at once. For a single entry or atomic batch, it means `'retry'`.
+   * - `'skip'` and `'dead-letter'` halve the chunk until a single entry or atomic batch fails, and apply only to that.
+   *
+   * A function is asked after each failed call, and may also return {@link RetryAfter}. `attempt` counts the calls with
+   * these entries from 1, and `firstFailedAt` is in milliseconds since the Unix epoch. `canSplit` is set if there is more
+   * than one entry or batch, so `canSplit ? 'split' : 'stop'` delivers everything before a bad entry and stops there.
+   *
+   * The policy also covers entries that cannot be decoded, validated or upcast. It never skips or dead-letters an entry
+   * because of `WAL_CORRUPT`, `WAL_IO`, `WAL_TRUNCATED`, `WAL_NO_SPACE` or `WAL_FAILED`; the run rejects instead.
+   * @defaultValue `'retry'` if `retry` is set, otherwise `'dead-letter'` if `deadLetter` is set, otherwise `'stop'`.
+   */
+  onError?:
+    | RunDecision
+    | ((
+        error: unknown,
+        entries: FailedEntry<T>[],
+        failed: { attempt: number; firstFailedAt: number; canSplit?: true },
+      ) => RunDecision | RetryAfter | Promise<RunDecision | RetryAfter>)
+    | undefined
+  /**
+   * Protects the log from a sink that rejects everything. After this many skips or dead letters without a successful
+   * call, only one more is allowed per `retry.maxDelayMs`. The entry is retried meanwhile. Entries that
+   * cannot be decoded do not count. `Infinity` turns the limit off. Default: 10.
+   */
+  maxRejectionsInRow?: number | undefined
+  /**
+   * Gives up an entry without a call if its `timestamp` is more than this many milliseconds old when an attempt begins.
+   * It goes to `deadLetter` with `WAL_TIMEOUT`, or is skipped without that option. Either is logged, and emitted as
+   * `'deadLetter'` or `'skip'`. `onError` and `maxRejectionsInRow` do not apply. With `wholeBatches`, a batch expires
+   * with its newest entry. Default: nothing expires.
+   *
+   * The age follows the wall clock, so downtime counts, and a forward step of the clock expires the backlog. On a device
+   * without a clock battery, set `deadLetter` or leave this unset.
+   */
+  maxAgeMs?: number | undefined
+  /**
+   * Once the run has caught up, it starts at most one call in this many milliseconds, like Kafka's `linger.ms`. A full
+   * chunk or a full log ends the wait. Cannot be combined with `concurrency`. Default: 0.
+   */
+  lingerMs?: number | undefined
+  /**
+   * Retry limits. `attempts` counts the calls with the same entries. It defaults to 10 if `whenExhausted` or
+   * `deadLetter` is set and `onError` is not a function, and otherwise to `Infinity`, which still gives an entry that
+   * cannot be decoded only 10. Delays double from `minDelayMs` (100) to `maxDelayMs` (10,000, or `minDelayMs` if that is
+   * greater). `jitter` (0 to 1, true for 1) is the largest fraction randomly subtracted from a delay. By default there
+   * is none, except a little at `maxDelayMs` while several keys are retrying. `whenExhausted` applies after the last
+   * attempt, and defaults to `'dead-letter'` if `deadLetter` is set, otherwise `'stop'`.
+   */
+  retry?:
+    | {
+        attempts?: number | undefined
+        minDelayMs?: number | undefined
+        maxDelayMs?: number | undefined
+        jitter?: boolean | number | undefined
+        whenExhausted?: 'stop' | 'skip' | 'dead-letter' | undefined
+      }
+    | undefined
+  /**
+   * Another log, or a function, that receives failed entries. The checkpoint advances only after the entry is stored.
+   * On `WAL_NO_SPACE` the consumer waits for space. If storing fails otherwise, the run rejects with an
+   * `AggregateError` of the storage error and the handler's error, with the `code` of the former.
+   *
+   * A log receives the payload, key, term, timestamp and headers, plus the headers `walrus-source-index`,
+   * `walrus-source-id`, `walrus-consumer` and `walrus-error`. The payload is copied byte for byte if that log uses the
+   * same encoding or `bytes()`, or if it cannot be decoded.
+   *
+   * An entry whose key has been deleted since is skipped instead. **Letters that are already stored are yours to
+   * erase:** after `deleteKey()`, await `waitForProcessed()` and then call `deleteKey()` on the dead-letter log too.
+   * First redeliver any letter of that key with the header `walrus-deletion`, which is a deletion that the sink missed.
+   */
+  deadLetter?:
+    | DeadLetterLog<T>
+    | DeadLetterLog<Uint8Array>
+    | ((entry: FailedEntry<T>, error: unknown, source: { consumer: string; entryId: string }) => Promise<void>)
+    | undefined
+  /**
+   * Never ends a chunk inside an atomic batch, even beyond the chunk limits, and applies the error policy to a batch as
+   * a unit. A chunk can still start inside a batch after `seek()`, an iterator's checkpoint or head truncation.
+   * Cannot be combined with `concurrency`. Default: false.
+   */
+  wholeBatches?: boolean | undefined
+  /**
+   * Called with the inclusive range of entries that were deleted before this consumer read them, for example by
+   * `whenFull: 'drop-oldest'`. The run continues after them once it returns. If it throws, it is retried under
+   * `onError: 'retry'` or `'split'`, and otherwise the run rejects. After a crash, entries can be reported again.
+   * Default: the run rejects with `WAL_TRUNCATED`.
+   *
+   * With `concurrency`, each key that was behind gets a report of its own. Only the entries of its `key` in that range
+   * are lost, so such ranges overlap. `key` is missing if all of its entries were deleted between two runs.
+   */
+  onLost?: ((lost: { firstIndex: number; lastIndex: number; key?: string }) => unknown) | undefined
+  /**
+   * Maximum concurrent handler calls, each with a single entry. Entries with the same key are processed in order, and a
+   * key that fails holds up no other. The checkpoint stays before the oldest unfinished entry, so that key does hold
+   * retention and erasure. Delivery pauses while 1,024 keys are unfinished (or `4 * concurrency`, if greater), or while
+   * their next entries, and 8 bytes for each later one, total 64 MiB. An entry without a key counts as a key. Default:
+   * entire chunks, sequentially.
+   *
+   * Retries share half of the slots, in the order in which they are due. Allow twice as many slots as keys may hang, or
+   * the retry of a key that has recovered waits for their timeouts.
+   */
+  concurrency?: number | undefined
+  /** Whether waiting for new entries, for a retry or for `handlerTimeoutMs` keeps the process alive. Default: true. */
+  ref?: boolean | undefined
+}
+
+/**
+ * A named reader with at-least-once delivery across restarts. Its checkpoint never exceeds `durableIndex` and moves
+ * backward only through `seek()`.
+ *
+ * Reads fail like those of a `Cursor`. If the checkpointed entry is no longer in the log's history, for example after
+ * `truncateAfter()` or a restore, reads fail with `WAL_TRUNCATED` and `lost: 'after'` until `seek()` is called.
+ */
+export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncDisposable {
+  readonly name: string
+  /** The name of the encoding that decodes the entries, such as `'json'`, `'text'` or `'bytes'`. */
+  readonly encodingName: string
+  /** Index of the last processed entry, or 0. */
+  readonly checkpointIndex: number
+  /** Number of committed entries not yet processed. */
+  readonly lagEntries: number
+  /** Tails the log in chunks from the consumer's position. */
+  chunks(options?: ConsumerReadOptions): WalIterator<ConsumerChunk<T>>
+  /** Like `chunks()`, one entry at a time. To stop waiting for the next one, close the consumer. */
+  [Symbol.asyncIterator](): WalIterator<Entry<T>>
+  /**
+   * Marks entries up to `index` as processed and stores the checkpoint now, syncing the log first if necessary.
+   * - Once an iterator has delivered an entry, omitting `index` fails with `WAL_INVALID_OPTION`, because a stream or
+   *   RxJS reads ahead of what is processed. Directly after `seek()`, omit it to store the new position.
+   * - During `run()`, it stores only what has finished, and passing an `index` stops the run with `WAL_CONSUMER_ACTIVE`.
+   * @throws `WAL_INDEX_OUT_OF_RANGE`, `WAL_CONSUMER_ACTIVE`, `WAL_IO`, `WAL_NO_SPACE`, `WAL_FAILED`, `WAL_CLOSED`
+   */
+  checkpoint(index?: number): Promise<void>
+  /**
+   * An opaque position of the last delivered entry, or undefined before the first. For exactly-once effects, store it
+   * in the same transaction as the view and resume with `seek({ position })`. Behind a stream or RxJS, which read ahead,
+   * store the `position` of each chunk instead.
+   * For a view on a database server, use `project()` instead.
+   */
+  readonly position: string | undefined
+  /**
+   * Sets the next entry to deliver. With `{ position }`, delivery resumes after that position. A later `run()` or
+   * `chunks()` of this handle also delivers an empty chunk where the filters skip everything, so that a stored position
+   * can follow.
+   */
+  seek(from: From): void
+  /**
+   * Calls the handler for each chunk and checkpoints after it succeeds. Resolves when the run is drained, aborted or
+   * closed. Rejects if the handler fails and the error policy is `'stop'`.
+   */
+  run(handler: (entries: ConsumerChunk<T>, context: HandlerContext) => unknown, options?: RunOptions<T>): Promise<void>
+  /**
+   * Stops this handle's run without aborting `context.signal`. Resolves once the calls in flight have finished and the
+   * checkpoint is stored. Entries in backoff are left for the next run. Do not await it inside the handler.
+   */
+  drain(): Promise<void>
+  /** Resolves when all entries committed before the call are processed. Rejects with `WAL_TIMEOUT` on timeout. */
+  waitForCaughtUp(options?: ConsumerWaitOptions): Promise<void>
+  /** Resolves when the entry at `index` is processed. Rejects with `WAL_TIMEOUT` on timeout. */
+  waitForProcessed(index: number, options?: ConsumerWaitOptions): Promise<void>
+  /** Ends reading, aborts the run, waits up to 1 s for its handler and stores the checkpoint. Idempotent. */
+  close(): Promise<void>
+}
+
+/** Consumer events and their arguments. */
+export interface ConsumerEvents {
+  /** The consumer has read up to this index, the last one committed. */
+  caughtUp: [number]
+  /** A checkpoint at this index was stored. */
+  checkpoint: [number]
+  /** The error policy skipped an entry, or gave up a deleted one, which never becomes a dead letter. */
+  skip: [{ index: number; error: unknown }]
+  /** An entry will be retried after `delayMs`. `attempt` is the number of failures so far. */
+  retry: [{ index: number; error: unknown; attempt: number; delayMs: number }]
+  /** An entry was passed to `deadLetter`. */
+  deadLetter: [{ index: number; error: unknown }]
+  /** The run failed. */
+  stop: [{ error: unknown }]
+}
+
+/** A key whose next entry has failed, in a run with `concurrency`. Only the process of that run knows the details. */
+export interface RetryingKey {
+  /** The index of the entry. */
+  index: number
+  /** Its key. */
+  key?: string | undefined
+  /** The error of its last attempt. Absent after a restart, until it fails again. */
+  error?: unknown
+  /** When it began to fail, in milliseconds since the Unix epoch. */
+  since?: number
+}
+
+/** The state of a consumer, as returned by `consumers()`. */
+export interface ConsumerInfo {
+  name: string
+  /** Index of the last processed entry, or 0. */
+  checkpointIndex: number
+  /** Number of committed entries not yet processed. */
+  lagEntries: number
+  /**
+   * Bytes that retention keeps only for this consumer. Without `retention`, and in `inspectWal()`, the size of the
+   * segments that contain its unprocessed entries.
+   */
+  heldBytes: number
+  /** Whether the consumer is currently reading. */
+  active: boolean
+  /**
+   * `'retrying'`: a call failed and is being retried. With `concurrency`, the state stays `'running'` if a call has
+   * succeeded since the latest key began to fail. `'stopped'`: the checkpoint is unusable, or the last run failed
+   * and no reader has started since. Outside the consumer's process, any state but `'stopped'` appears as `'idle'`.
+   */
+  state: 'idle' | 'running' | 'retrying' | 'stopped'
+  /** The cause of the `'retrying'` or `'stopped'` state. */
+  error?: unknown
+  /** Index of the entry that caused `error`, if known. */
+  failedIndex?: number
+  /**
+   * With `concurrency`: how many keys are retrying, if any. A key counts from its first retry until a call succeeds or it
+   * has no entries left. Other processes see the number at the last checkpoint.
+   */
+  retryingKeys?: number
+  /** The keys that `retryingKeys` counts, by ascending index. */
+  retries?: RetryingKey[]
+  /** The limit at which failing or hanging calls have paused a run with `concurrency`. */
+  pausedBy?: 'keys' | 'bytes'
+  /** Milliseconds that the consumer has waited for a successful call. Present only beyond `stallTimeoutMs`. */
+  stalledMs?: number
+  /** When the failure began, in milliseconds since the Unix epoch. */
+  since?: number
+}

@@ -1,0 +1,126 @@
+/** Public types for entries and encodings. */
+
+/** A log entry as returned to readers. It is a plain object with own, enumerable properties. */
+export interface Entry<T> {
+  /** Position in the log, a safe integer. Indexes are consecutive and start at `startIndex` (default 1). */
+  index: number
+  /** Caller-defined non-negative safe integer, such as a Raft term. The log does not check its order. */
+  term: number
+  /** Milliseconds since the Unix epoch, possibly with a fraction. */
+  timestamp: number
+  /**
+   * The decoded payload. `get()` and `getSync()` return a copy. Cursors may return a read-only view of a larger shared
+   * buffer; use `copy: true` for entries that you keep.
+   */
+  data: T
+  /** CRC-32 (IEEE) of the entry, seeded with the log id and index. Backups and restores preserve it. */
+  checksum: number
+  /** Id of the transaction that wrote the entry (16 hex digits), if any. */
+  transactionId?: string
+  /** The key passed when the entry was appended, if any. */
+  key?: string
+  /** Position among the entries of `key`, starting at 1. Present if and only if `key` is. */
+  version?: number
+  /**
+   * If present, this entry deletes the versions of `key` below this number, and a projection should discard what it
+   * derived from them. `isDeletion()` tells whether `data` is an event.
+   *
+   * In the entry of `deleteKey()`, it is `version + 1`. It equals `version` in an entry with `deletes: 'earlier'`, and in
+   * the first entry after a `deleteKey()`. To append such an entry to another log, see `EntryInput`.
+   */
+  firstVersion?: number
+  /** The headers passed when the entry was appended. Absent if there were none. */
+  headers?: Record<string, string>
+}
+
+/** Milliseconds since the Unix epoch, a `Date`, or a `Temporal.Instant` (truncated to milliseconds). */
+export type Timestamp = number | Date | { readonly epochMilliseconds: number }
+
+/** Metadata to store with an entry. */
+export interface EntryOptions {
+  /** A non-negative safe integer. Default: the term of the previous entry, or 0 in a new log. */
+  term?: number | undefined
+  /** Default: the current wall-clock time. */
+  timestamp?: Timestamp | undefined
+  /**
+   * String metadata that readers can inspect without decoding the payload. The UTF-8 JSON encoding plus 4 bytes counts
+   * toward `maxEntryBytes` and `maxBatchBytes`. An empty object is not stored. A non-string value is a `TypeError`; a
+   * lone surrogate is `WAL_INVALID_ENTRY`.
+   */
+  headers?: Record<string, string> | undefined
+  /**
+   * Adds the entry to a keyed stream, where it gets the next version. Must be 1 to 255 bytes of UTF-8, or the append
+   * fails with `WAL_INVALID_ENTRY`. The key plus 9 bytes counts toward `maxEntryBytes` and `maxBatchBytes`.
+   */
+  key?: string | undefined
+  /**
+   * Deletes entries of `key`, atomically with the append. Key reads then skip them; reads in log order return them until
+   * `compact()`. The entry stores this as its `firstVersion`, which takes 8 bytes.
+   * - `'earlier'`: all earlier entries, so that this one replaces the key's history.
+   * - `'key'`: this entry too, like `deleteKey()`.
+   */
+  deletes?: 'earlier' | 'key' | undefined
+}
+
+/** Metadata with an optimistic concurrency check on `key`. */
+export interface ConditionalEntryOptions extends EntryOptions {
+  /**
+   * The version that `key` must have before this append. 0 means that it has no retained entries. The comparison includes
+   * appends that are still queued, and earlier entries of the same batch.
+   *
+   * On a conflict, nothing is appended. The call rejects with `WAL_WRONG_EXPECTED_VERSION` once the competing entry is
+   * committed. If that entry fails instead, the call rejects with its error.
+   */
+  expectedVersion?: number | undefined
+}
+
+/**
+ * A payload with its metadata, for `appendEntries()` and streams with `input: 'entry'`.
+ *
+ * An entry that you have read from a log is accepted too, and gets a new index and version. If it has a `firstVersion`, it
+ * also needs `deletes`, or it is rejected with `WAL_INVALID_OPTION`. To copy a whole log, use `copyWal()`.
+ *
+ * @example
+ * ```ts
+ * // Repeats a deletion, which also deletes the entries of that key that `target` has from other sources.
+ * if (entry.firstVersion === undefined) await target.appendEntries([entry])
+ * else await target.appendEntries([{ ...entry, deletes: isDeletion(entry) ? 'key' : 'earlier' }])
+ * ```
+ */
+export interface EntryInput<In> extends ConditionalEntryOptions {
+  /** The payload, before encoding. */
+  data: In
+}
+
+/** Converts payloads to and from bytes. `bytes()`, `text()`, `json()` and `structured()` are built in. */
+export interface Encoding<In, Out = In> {
+  /** 1 to 64 bytes, stored in the log. Opening the log for writing with a different name fails with `WAL_MISMATCH`. */
+  readonly name: string
+  /**
+   * Encodes synchronously. The log copies the result before the append call returns. If this throws or does not return
+   * a `Uint8Array`, the append fails with `WAL_INVALID_ENTRY`.
+   */
+  encode(data: In): Uint8Array
+  /**
+   * Optional allocation-free form of `encode()`, used for single appends. Writes to the start of `target`, which must
+   * not be retained.
+   * @returns The number of bytes written, or -1 to fall back to `encode()`.
+   */
+  encodeInto?(data: In, target: Buffer): number
+  /** Decodes synchronously. If this throws, the read fails with `WAL_INVALID_ENTRY` and the entry's index. */
+  decode(bytes: Buffer): Out
+}
+
+/** An entry without its payload. */
+export type EntryMetadata = Omit<Entry<unknown>, 'data'>
+
+/** The subset of Standard Schema v1 that `json()` uses. Zod, Valibot and ArkType implement it. */
+export interface StandardSchema<T> {
+  readonly '~standard': {
+    readonly version: 1
+    readonly vendor: string
+    /** Must validate synchronously. Any transformed output is ignored. */
+    readonly validate: (value: unknown) => unknown
+    readonly types?: { readonly input: T; readonly output: unknown } | undefined
+  }
+}

@@ -1,0 +1,372 @@
+/** Public types for a log itself. docs/reference/semantics.md specifies the behavior that spans several calls. */
+
+import type { EventEmitter } from 'node:events'
+import type { Readable } from 'node:stream'
+import type { ConsumerInfo, ConsumerOptions, ConsumerWaitOptions, WalConsumer } from './consumers.js'
+import type { Entry, EntryInput, EntryOptions } from './entries.js'
+import type { WalEvents } from './events.js'
+import type {
+  Cursor,
+  EntryStream,
+  KeyIterator,
+  ReadableOptions,
+  ReplayOptions,
+  TailOptions,
+  WaitOptions,
+} from './reading.js'
+import type {
+  BackupReport,
+  CompactOptions,
+  CompactReport,
+  IndexRange,
+  Progress,
+  RecoveryReport,
+  SegmentInfo,
+  VerifyOptions,
+  VerifyReport,
+  WalStats,
+} from './reports.js'
+import type { StreamInputOptions, WalTransform, WalWritable } from './write-streams.js'
+import type { AppendEntriesOptions, AppendOptions, WalTransaction } from './writing.js'
+
+/**
+ * The reads that every kind of log has: a `Wal`, a follower, a shared log and JetStream. Accept this type in code that
+ * should work with any of them.
+ */
+export interface ReadableWal<out T> extends AsyncDisposable {
+  /** Path of the log's directory, or `jetstream/<name>`. */
+  readonly directory: string
+  /**
+   * Lifecycle state.
+   * - `'paused'`: the disk or `retention.maxBytes` is full. Accepted entries wait in memory, reads continue, and new
+   *   appends reject with `WAL_NO_SPACE` until `resume()` or a retry succeeds. Retries back off from 1 to 5 seconds.
+   * - `'failed'`: a write or fsync failed. Appends reject with `WAL_FAILED`; durable entries remain readable. Close and
+   *   reopen the log to recover.
+   */
+  readonly status: 'open' | 'paused' | 'failed' | 'closing' | 'closed'
+  /**
+   * Reads one entry.
+   * @throws `WAL_TRUNCATED` below `firstIndex`, `WAL_INDEX_OUT_OF_RANGE` above `committedIndex`, `WAL_ERASED`,
+   * `WAL_CORRUPT`, `WAL_IO`, `WAL_INVALID_ENTRY`, `WAL_CLOSED`.
+   */
+  get(index: number, options?: { signal?: AbortSignal | undefined }): Promise<Entry<T>>
+  /**
+   * Resolves with the position of a committed entry: an opaque, globally unique id. Use it as an idempotency key, or to
+   * continue after the entry with `from: { position }`. The entry keeps it through restarts, recovery, backup and restore.
+   * A new entry that reuses the index gets a different id.
+   * @throws `WAL_TRUNCATED` below `firstIndex`, `WAL_INDEX_OUT_OF_RANGE` above `committedIndex`.
+   */
+  entryId(index: number): Promise<string>
+  /**
+   * Reads the entries from `from` to `to`, inclusive, into an array. It skips erased entries. Otherwise it fails like
+   * `get()`.
+   */
+  getRange(from: number, to: number, options?: { signal?: AbortSignal | undefined }): Promise<Entry<T>[]>
+  /** Reads the entries at the given indexes, preserving order and duplicates. Fails like `get()`. */
+  getMany(indexes: readonly number[], options?: { signal?: AbortSignal | undefined }): Promise<Entry<T>[]>
+  /**
+   * Reads existing entries and ends at `committedIndex` as of the call. See `Cursor` for errors.
+   * @example
+   * ```ts
+   * for await (const { index, data } of wal.replay({ from: 100 })) console.log(index, data)
+   * ```
+   */
+  replay(from: number): Cursor<T>
+  replay(options?: ReplayOptions<T>): Cursor<T>
+  /**
+   * Reads existing entries, then waits for new ones until the loop exits, the signal aborts or the log closes. `close()` ends
+   * the loop without an error, even if entries are unread, so its end does not mean that the input is whole. With `to`, it
+   * fails with `WAL_CLOSED` instead. If the tail lags, `chunks()` combines the waiting commits, up to `chunkMaxBytes`.
+   * @example
+   * ```ts
+   * for await (const entry of wal.tail({ from: 'end', signal })) console.log(entry.data)
+   * ```
+   */
+  tail(from: number): Cursor<T>
+  tail(options?: TailOptions<T>): Cursor<T>
+  /**
+   * Returns a tail as a `Readable`, or a replay with `live: false`. `close()` ends a tail without an error, even if
+   * entries are unread, so a later stage must not store a partial batch at `'end'`. In RxJS, use `concatWith(NEVER)`.
+   * With `to`, the stream fails with `WAL_CLOSED` instead.
+   */
+  readable(options: ReadableOptions<T> & { as: 'ndjson' | 'sse' }): Readable
+  readable(options?: ReadableOptions<T> & { as?: 'entries' | undefined }): EntryStream<T>
+  /**
+   * Resolves with the version of the last committed entry of `key`, or 0 if none is retained. A deleted key keeps its
+   * version.
+   * @throws `WAL_INVALID_OPTION` for an invalid key, `WAL_CORRUPT`, `WAL_IO`, `WAL_CLOSED`.
+   * @example
+   * ```ts
+   * await wal.append(event, { key: 'order-7', expectedVersion: await wal.version('order-7') })
+   * ```
+   */
+  version(key: string): Promise<number>
+  /**
+   * Resolves with the oldest version of `key` that can be read, and with `version(key)`. If the key is deleted or has
+   * no entries, `first` is `last + 1`. Fails like `version()`.
+   */
+  versions(key: string): Promise<{ first: number; last: number }>
+  /**
+   * Yields the keys that have committed, retained entries and are not deleted, sorted like `Array.prototype.sort()`. It
+   * reads the entire key index, yielding to the event loop, and holds its result in memory. To page, set `limit` and
+   * pass the last key of the previous page as `after` (exclusive). Each page reads the index again, so to visit many
+   * keys, iterate over one call. Fails like `version()`, and with `WAL_INVALID_OPTION` for `keyPrefix: undefined`.
+   */
+  keys(options?: { keyPrefix?: string; after?: string | undefined; limit?: number | undefined }): KeyIterator
+  /** Resolves with the last committed sequence of a producer, or undefined if it has none. Fails like `version()`. */
+  lastSequence(producerId: string): Promise<bigint | undefined>
+  /** Lists the producers with their last committed sequences, sorted by id. Fails like `version()`. */
+  producers(): Promise<{ id: string; sequence: bigint }[]>
+  /**
+   * Returns a named reader with a durable checkpoint.
+   * @param name 1 to 128 characters from `A-Z a-z 0-9 . _ -`, not starting with a dot. On a case-insensitive file
+   * system, names must differ by more than case.
+   * @throws `WAL_INVALID_OPTION` for an invalid name. If the name is in use, the first read fails with
+   * `WAL_CONSUMER_ACTIVE`.
+   * @example
+   * ```ts
+   * await wal.consumer('mailer').run(async entries => {
+   *   for (const { data } of entries) await send(data)
+   * })
+   * ```
+   */
+  consumer(name: string, options?: ConsumerOptions<T>): WalConsumer<T>
+  /** Lists the consumers that are active or have a checkpoint. */
+  consumers(): ConsumerInfo[]
+  /**
+   * Commits and fsyncs accepted entries, ends readers and releases the lock. Idempotent. It also resolves for a failed
+   * log. On a paused log, pending appends reject with `WAL_NO_SPACE`.
+   */
+  close(): Promise<void>
+}
+
+/**
+ * A follower, or the read side of a `Wal`. Adds the state of the log and its consumers.
+ * Emits `WalEvents`, and never `'error'`.
+ *
+ * `durableIndex <= committedIndex <= lastIndex` always holds. In an empty log, `firstIndex` is `lastIndex + 1`.
+ */
+export interface WalReader<out T> extends ReadableWal<T>, EventEmitter<WalEvents> {
+  /** Index of the oldest retained entry. */
+  readonly firstIndex: number
+  /** The last index assigned. Entries above `committedIndex` have no durability guarantee yet. */
+  readonly lastIndex: number
+  /** The last index acknowledged under the `sync` policy and visible to readers. It survives a process crash. */
+  readonly committedIndex: number
+  /** The last index on stable storage. It survives power loss. Equals `committedIndex` with `sync: 'always'`. */
+  readonly durableIndex: number
+  /** The result of crash recovery when the log was opened. */
+  readonly recoveryReport: RecoveryReport
+  /** Synchronous `get()`. Blocks the event loop if the entry is not cached. */
+  getSync(index: number): Entry<T>
+  /**
+   * Deletes a consumer's checkpoint and releases its retention hold.
+   * @throws `WAL_CONSUMER_ACTIVE` while it has an active reader, `WAL_IO`, `WAL_CLOSED`.
+   */
+  deleteConsumer(name: string): Promise<void>
+  /**
+   * Resolves when `committedIndex` reaches `index`, which need not be assigned yet. Callers waiting on the same commit
+   * share a promise.
+   * @throws `WAL_FAILED`, `WAL_CLOSED`, or the signal's reason.
+   */
+  waitForCommit(index: number, options?: WaitOptions): Promise<void>
+  /** Like `waitForCommit()`, but for `durableIndex`. Starts an fsync if the `sync` policy would not. */
+  waitForDurable(index: number, options?: WaitOptions): Promise<void>
+  /**
+   * Resolves when a follower on the writer's machine can read every entry that was acknowledged before the call. A
+   * follower sees only durable entries, so unless the writer uses `sync: 'always'`, this waits for its next fsync.
+   * Resolves at once on a writer.
+   * @throws `WAL_TIMEOUT` if those entries are not published as durable within 10 s, `WAL_UNSUPPORTED` on a JetStream
+   * follower, `WAL_CLOSED`, or the signal's reason.
+   */
+  catchUp(options?: WaitOptions): Promise<void>
+  /** Lists the segments, oldest first. The last one is the active segment. */
+  segments(): SegmentInfo[]
+  /** Returns current usage, and counters since the log was opened. */
+  stats(): WalStats
+  /** Verifies every checksum. Corruption is reported in `findings` rather than thrown. */
+  verify(options?: VerifyOptions): Promise<VerifyReport>
+}
+
+/** What a `Wal`, a shared log and JetStream have in common. Accept this type in code that should work with any of them. */
+export interface AppendableWal<out T, in In = T> extends ReadableWal<T> {
+  /**
+   * Appends one entry and resolves with its index.
+   *
+   * With the default `sync: 'always'`, the entry is on stable storage when the promise resolves, and survives a crash
+   * or power loss. With other policies it survives a process crash, and power loss after the next fsync. Concurrent
+   * appends share one fsync (group commit). Await the result to apply backpressure.
+   * @throws `WAL_INVALID_ENTRY`, `WAL_ENTRY_TOO_LARGE`, `WAL_WRONG_EXPECTED_INDEX`, `WAL_WRONG_EXPECTED_VERSION`,
+   * `WAL_DUPLICATE` and the other errors of `producer`, `WAL_NO_SPACE` or `WAL_CLOSED` if the entry was not appended.
+   * `WAL_BACKPRESSURE` during `truncateAfter()` or `reset()`. After `WAL_FAILED` or `WAL_OUTCOME_UNKNOWN`, the entry
+   * may or may not be stored.
+   * @example
+   * ```ts
+   * const index = await wal.append({ type: 'order-placed', id: 7 })
+   * ```
+   */
+  append(data: In, options?: AppendOptions): Promise<number>
+  /**
+   * Appends entries atomically: after a crash, either all or none are present. Metadata options apply to every entry,
+   * but `deletes` to the batch as a whole: `'earlier'` keeps all of its entries, and `'key'` none.
+   * @throws The errors of `append()`, and `WAL_BATCH_TOO_LARGE`.
+   */
+  appendBatch(data: readonly In[], options?: AppendOptions & { key?: undefined }): Promise<IndexRange>
+  /**
+   * With a `key`, the result also has the key's `version` after the batch. For an empty batch, that is the version that
+   * `expectedVersion` is compared with, which includes uncommitted appends.
+   */
+  appendBatch(data: readonly In[], options: AppendOptions & { key: string }): Promise<IndexRange & { version: number }>
+  /** For a `key` that may be undefined. */
+  appendBatch(data: readonly In[], options?: AppendOptions): Promise<IndexRange & { version?: number }>
+  /** Like `appendBatch()`, with separate metadata for each entry. */
+  appendEntries(entries: readonly EntryInput<In>[], options?: AppendEntriesOptions): Promise<IndexRange>
+  /**
+   * Deletes a key by appending one more entry to it, with a `firstVersion` above its own version. Key reads then return
+   * nothing, and open ones fail with `WAL_TRUNCATED`. Consumers receive the entry. Versions continue, so a stale writer
+   * still conflicts. The deleted entries stay on disk, and reads in log order return them, until `compact()`.
+   * @returns The index of the entry.
+   * @throws The errors of `append()`.
+   * @example
+   * ```ts
+   * await wal.deleteKey('customer-7', { type: 'Erased' })
+   * ```
+   */
+  deleteKey(key: string, data: In, options?: Omit<AppendOptions, 'key' | 'deletes'>): Promise<number>
+  /**
+   * Resolves with the index of the oldest entry that is not deleted, or that a consumer or shipper still holds. It is
+   * `committedIndex + 1` if there is none. It makes the deletions durable, and it has to read every entry below the
+   * index that it returns.
+   * @throws `WAL_CORRUPT`, `WAL_IO`, `WAL_FAILED`, `WAL_CLOSED`.
+   * @example
+   * ```ts
+   * await wal.truncateBefore(await wal.firstLiveIndex())
+   * ```
+   */
+  firstLiveIndex(): Promise<number>
+  /**
+   * Returns a `Writable` that appends each chunk. The `write()` callback means that the entry was
+   * accepted. `'finish'` means that all entries are on stable storage (only committed, with `sync: 'never'`). An error
+   * destroys the stream; earlier entries remain in the log.
+   * @example
+   * ```ts
+   * await pipeline(source, wal.writable())
+   * ```
+   */
+  writable(options: StreamInputOptions<In>): WalWritable
+  // TypeScript infers the arguments of `onInvalid` and `sequence` without `input` only if the options are required.
+  writable(options?: StreamInputOptions<In>): WalWritable
+  /**
+   * Resolves once the consumer `name` has processed entry `index`. Keeps waiting while that consumer does not exist yet.
+   * On a shared log, it waits for the owner's consumer, across takeovers.
+   * @throws `WAL_TIMEOUT` after `options.timeoutMs`, the error that stopped the consumer, `WAL_CLOSED`, or the signal's
+   * reason.
+   */
+  waitForProcessed(name: string, index: number, options?: Omit<ConsumerWaitOptions, 'ref'>): Promise<void>
+}
+
+/**
+ * A log open for writing.
+ *
+ * An append is *accepted* synchronously, in call order: its payload is encoded and copied, and it is assigned an index.
+ * Its promise resolves once it is *committed* under the `sync` policy. Only `submit()` throws synchronously.
+ */
+export interface Wal<out T, in In = T> extends WalReader<T>, AppendableWal<T, In> {
+  /**
+   * Queues one entry and returns its index without allocating a promise. The entry is not acknowledged until
+   * `waitForCommit(index)` resolves.
+   * @throws The errors of `append()`, and `WAL_BACKPRESSURE` above `highWaterMark`; await `drained()` and retry.
+   */
+  submit(data: In, options?: EntryOptions & { expectedLastIndex?: number | undefined }): number
+  /**
+   * Starts a transaction, which buffers entries in memory and commits them as one batch. The limits default to the
+   * `transaction` option of `openWal()`.
+   */
+  transaction(options?: { timeoutMs?: number | undefined; maxEntries?: number | undefined }): WalTransaction<In>
+  /** Whether uncommitted bytes exceed `highWaterMark` or a tail truncation is running, in which case `submit()` throws. */
+  readonly writableNeedDrain: boolean
+  /** Resolves when uncommitted bytes are at most half of `highWaterMark`, and no tail truncation is running. */
+  drained(options?: WaitOptions): Promise<void>
+  /**
+   * Resolves when every entry accepted before the call is on stable storage.
+   * @throws `WAL_FAILED`, `WAL_CLOSED`, the signal's reason, or `WAL_UNSUPPORTED` on JetStream with
+   * `durability: 'quorum'`.
+   */
+  sync(options?: { signal?: AbortSignal | undefined }): Promise<void>
+  /** Like `writable()`, but emits each entry, decoded from its stored bytes, once it is committed. */
+  transform(options: StreamInputOptions<In>): WalTransform
+  transform(options?: StreamInputOptions<In>): WalTransform
+  /**
+   * Seals the active segment and starts a new one. Resolves with the sealed segment, or undefined if it was empty.
+   * @throws `WAL_NO_SPACE`, `WAL_IO`, `WAL_FAILED`, `WAL_CLOSED`, or `WAL_UNSUPPORTED` on JetStream.
+   */
+  rotate(): Promise<SegmentInfo | undefined>
+  /**
+   * Deletes the entries before `index`, whether or not consumers have processed them. Does nothing if `index <=
+   * firstIndex`.
+   * @throws `WAL_INDEX_OUT_OF_RANGE` above `lastIndex + 1`.
+   */
+  truncateBefore(index: number): Promise<void>
+  /**
+   * Deletes the entries after `index`, once all earlier appends have committed. Until it resolves, appends reject with
+   * `WAL_BACKPRESSURE` and write streams wait. If it removes entries, open write streams, a running `compact()` and the
+   * readers that have returned one of them fail with `WAL_TRUNCATED`. Other readers continue.
+   * @throws `WAL_INDEX_OUT_OF_RANGE` above `lastIndex` or below `firstIndex - 1`, which retention can advance until the
+   * truncation runs. `WAL_BACKPRESSURE` during another `truncateAfter()` or `reset()`, `WAL_NO_SPACE` if the log is
+   * paused or runs out of space first, and `WAL_CORRUPT` or `WAL_IO` if a segment that it needs is damaged. Nothing is
+   * removed in these cases. `WAL_FAILED`, `WAL_CLOSED`, or `WAL_UNSUPPORTED` on JetStream.
+   */
+  truncateAfter(index: number): Promise<void>
+  /**
+   * Durably forgets a producer's sequence. Its entries remain. Does nothing for an unknown id.
+   * @throws `WAL_PRODUCER_ACTIVE` while a stream uses the id, `WAL_NO_SPACE`, `WAL_FAILED`, `WAL_CLOSED`.
+   */
+  deleteProducer(producerId: string): Promise<void>
+  /**
+   * Deletes all entries, key versions and producers. The next entry is assigned `nextIndex`. Affects appends, streams
+   * and readers like `truncateAfter()`.
+   * @throws `WAL_INDEX_OUT_OF_RANGE` unless `nextIndex` is a positive integer, and the other errors of `truncateAfter()`.
+   */
+  reset(nextIndex: number): Promise<void>
+  /**
+   * Erases the payloads, headers and keys of deleted entries from the segment files, while the log stays in use. Indexes,
+   * entry ids and checkpoints stay valid. Afterward, readers skip erased entries and `get()` rejects with `WAL_ERASED`.
+   * Also erases what truncations and torn writes left in the files. Needs free disk space for one segment.
+   *
+   * Erasure is permanent: `truncateAfter()` does not undo it. It does not reach earlier backups.
+   * @throws `WAL_UNSUPPORTED` on NDJSON (see `compress`) and on JetStream. There, use `copyWal()`, which omits deleted
+   * payloads. The log keeps running after `WAL_NO_SPACE`, `WAL_CORRUPT` and `WAL_IO`. The call rejects with
+   * `WAL_TRUNCATED` if `truncateAfter()` or `reset()` removes entries meanwhile. It can also reject with `WAL_CLOSED`,
+   * `WAL_FAILED`, or the signal's reason. On Windows, `WAL_IO` names a segment that another process kept open for 5 s.
+   */
+  compact(options?: CompactOptions): Promise<CompactReport>
+  /**
+   * Copies the log to a new directory without blocking appends. The copy has every entry that was acknowledged before the
+   * call, whatever the `sync` policy. A paused or failed file log can be backed up too, unless it has lost its lock. If a
+   * failed fsync has cost it unsynced entries, the report's `lastIndex` is its `durableIndex`. The copy is
+   * independent, and uses reflinks where available. `hardLinks: true` shares the files of sealed segments where
+   * possible, which saves space but does not protect against their corruption. From another process, use `backupWal()`.
+   * Every segment of the copy is read back and verified before the directory appears.
+   * @throws `WAL_IO` (also if the directory exists), `WAL_NO_SPACE`, `WAL_CORRUPT`, `WAL_CLOSED`, `WAL_FAILED`, or
+   * `WAL_TRUNCATED` if a truncation deleted a segment before it was copied.
+   */
+  backup(
+    directory: string,
+    options?: {
+      hardLinks?: boolean | undefined
+      signal?: AbortSignal | undefined
+      onProgress?: ((progress: Progress) => void) | undefined
+    },
+  ): Promise<BackupReport>
+  /** Retries the pending writes of a paused log. Rejects with `WAL_NO_SPACE` if the disk is still full. */
+  resume(): Promise<void>
+}
+
+/** The result of `health()`. */
+export interface HealthReport {
+  /** True if no problem was detected. */
+  ok: boolean
+  status: WalReader<unknown>['status']
+  /** One sentence per problem. */
+  reasons: string[]
+}

@@ -1,0 +1,162 @@
+/** Public types for `writable()` and `transform()`. */
+
+import type { Transform, Writable } from 'node:stream'
+import type { WalError } from '../errors.js'
+import type { EntryInput, EntryMetadata } from './entries.js'
+
+/** Checks that make a stream fail with `WAL_MISMATCH` where skipping or continuing could lose data. */
+export interface ProducerChecks {
+  /**
+   * Stores a checksum of each chunk's payloads and metadata, so that a rerun can be compared with the log. Suppose that
+   * the stored sequence is 20. A rerun fails if its chunk 20 has other entries, or if it skips chunk 10 and then jumps to
+   * 30. A rerun that ends below 20 logs a warning.
+   *
+   * Resume **at** `lastSequence()`, because a rerun that starts after it cannot be checked. Set this to false only if
+   * the payloads or the encoding are not deterministic, or if a rerun can lack the stored chunk after repeating earlier
+   * ones. Default: true.
+   */
+  verify?: boolean | undefined
+  /** Rejects a sequence that is more than 1 above the stored one, for sources with dense positions. Default: false. */
+  contiguous?: boolean | undefined
+}
+
+/** Makes a `writable()` or `transform()` stream safe to rerun: chunks that are already stored are skipped. */
+export interface StreamProducerOptions<Chunk> extends ProducerChecks {
+  /** The stream has exclusive use of this id until it ends. Creating a second one throws `WAL_PRODUCER_ACTIVE`. */
+  id: string
+  /**
+   * Returns the chunk's position in the source, such as an offset or LSN. It must increase with every chunk, or the
+   * stream fails with `WAL_INVALID_ENTRY`. It is not called for an empty array.
+   *
+   * By default, chunks are numbered from 1. A rerun must then repeat all stored chunks, with the same encoded payloads
+   * and metadata. Otherwise it fails with `WAL_MISMATCH` before appending anything.
+   */
+  sequence?: ((chunk: Chunk) => bigint | number) | undefined
+}
+
+/**
+ * A chunk for `input: 'batch'` with the arguments of `appendEntries()`. It is appended atomically.
+ *
+ * With `producer`, a chunk should be exactly one position of the source, such as a record or a transaction, because a
+ * rerun skips whole chunks and must form the same ones. Group positions by size or timing only if every rerun starts
+ * exactly after the stored sequence, and checks by itself that the source is unchanged.
+ */
+export interface BatchChunk<In> {
+  entries: readonly EntryInput<In>[]
+  /**
+   * The source and the chunk's position in it. The stream has exclusive use of each id from its first chunk
+   * (`WAL_PRODUCER_ACTIVE`). For each id, it skips chunks up to the stored sequence, and sequences must increase
+   * (`WAL_INVALID_ENTRY`). Cannot be combined with the stream's `producer` option.
+   *
+   * A chunk without entries advances the sequence. At or below the stored sequence it is ignored, and not counted in
+   * `skippedChunks`.
+   */
+  producer?: ({ id: string; sequence: bigint | number } & ProducerChecks) | undefined
+}
+
+/** Options for `lines()` and for streams with `input: 'lines'`. */
+export interface LinesOptions {
+  /**
+   * What each line becomes. `'text'` and `'json'` drop a byte order mark at the start of the input.
+   * - `'text'`: a string, without the `\n` or `\r\n`. Invalid UTF-8 is an error.
+   * - `'bytes'`: a Buffer of everything before the `\n`, including any `\r`.
+   * - `'json'`: the parsed value. Blank lines are skipped. Invalid JSON, a number that JavaScript would round, and a
+   *   bare `null` (which would end the stream) are errors.
+   * @defaultValue `'text'`. With `input: 'lines'`, `'json'` for a `json()` log and `'bytes'` for a `bytes()` log.
+   */
+  as?: 'text' | 'bytes' | 'json' | undefined
+  /** Maximum line length in bytes, without the line ending (`WAL_ENTRY_TOO_LARGE`). Default: 16 MiB. */
+  maxLineBytes?: number | undefined
+  /**
+   * What to do with a last line that has no newline: `'keep'` it, `'drop'` it, or fail with `WAL_INVALID_ENTRY`
+   * (`'error'`). In a file that is still being written, it can be half a line. A resumable import must not keep it,
+   * because every rerun would then fail with `WAL_MISMATCH`. Default: `'keep'`.
+   */
+  unterminated?: 'keep' | 'drop' | 'error' | undefined
+  /**
+   * Receives each invalid line, which is then skipped. A line is invalid if it is not valid UTF-8 or JSON, or contains
+   * half of a surrogate pair (`WAL_INVALID_ENTRY`), or if it is too long (`WAL_ENTRY_TOO_LARGE`). With `input: 'lines'`,
+   * so is a line that the log's encoding, schema or size limits reject. `error.line` counts from 1.
+   *
+   * `line` has U+FFFD in place of half a surrogate pair, and holds at most the first `maxLineBytes` bytes. The function
+   * is called synchronously, again in a rerun, and its result is not awaited. Throw to fail the stream.
+   * @defaultValue The first invalid line fails the stream.
+   */
+  onInvalid?: ((error: WalError, line: Buffer) => void) | undefined
+}
+
+/** What a stream of objects does with a chunk that the log cannot store. */
+export interface InvalidChunkOptions<Chunk> {
+  /**
+   * Receives each chunk that the log cannot store, which is then skipped. A batch is skipped whole. The error is
+   * `WAL_INVALID_ENTRY` (the encoding or the schema rejects the data, or the metadata is invalid), `WAL_ENTRY_TOO_LARGE`
+   * or `WAL_BATCH_TOO_LARGE`, and `error.chunk` counts from 1. Other errors, such as a version conflict or a sequence
+   * that is out of order, still fail the stream.
+   *
+   * The function is called synchronously, and its result is not awaited. Throw to fail the stream. A `producer` does not
+   * count the chunk, so a rerun reports it again.
+   * @defaultValue The first such chunk fails the stream.
+   */
+  onInvalid?: ((error: WalError, chunk: Chunk) => void) | undefined
+}
+
+/** Options for `writable()` and `transform()`. `input` determines the argument type of `producer.sequence`. */
+export type StreamInputOptions<In = never> = CommonStreamOptions &
+  (
+    | ({ input?: 'data' | undefined; producer?: StreamProducerOptions<In> | undefined } & InvalidChunkOptions<In>)
+    | ({
+        input: 'entry'
+        producer?: StreamProducerOptions<EntryInput<In> & Partial<EntryMetadata>> | undefined
+      } & InvalidChunkOptions<EntryInput<In>>)
+    | ({ input: 'batch'; producer?: StreamProducerOptions<In[]> | undefined } & InvalidChunkOptions<
+        In[] | BatchChunk<In>
+      >)
+    | ({ input: 'lines'; producer?: StreamProducerOptions<In> | undefined } & LinesOptions)
+  )
+
+/** The part of `StreamInputOptions` that does not depend on the chunk type. */
+export interface CommonStreamOptions {
+  /**
+   * What a chunk is. Default: `'data'`.
+   * - `'data'`: the payload of one entry.
+   * - `'entry'`: an `EntryInput`, or an entry that was read from a log. It keeps its key and gets a new version.
+   * - `'batch'`: an array of payloads or a `BatchChunk`, which is appended atomically.
+   * - `'lines'`: bytes or a string. The stream splits them like `lines()` and takes its options. Each line becomes an
+   *   entry, and counts as a chunk for `producer` and `skippedChunks`. An error has `line` instead of `chunk`. A `json()`
+   *   or `text()` log stores a valid line byte for byte. A JSON line may therefore also hold any integer that a double
+   *   represents exactly, and with `json({ lossy: true })`, any number whose double is finite.
+   */
+  input?: 'data' | 'entry' | 'batch' | 'lines' | undefined
+  /** The key of every entry that has none of its own. 1 to 255 bytes of UTF-8. Default: no key. */
+  key?: string | undefined
+  /** Destroys the stream with `AbortError`. Entries already accepted remain in the log. */
+  signal?: AbortSignal | undefined
+  /** Chunks buffered during backpressure before `write()` returns false. Default: 16, or 16,384 bytes with `'lines'`. */
+  highWaterMark?: number | undefined
+}
+
+/** What a `writable()` or `transform()` stream has stored so far. Remains readable after a failure. */
+export interface StreamReport {
+  /** Number of entries from this stream that were committed. */
+  readonly committedEntries: number
+  /** Index of the first of them. Entries from other writers may lie between it and `lastIndex`. */
+  readonly firstIndex: number | undefined
+  /** Index of the last of them. */
+  readonly lastIndex: number | undefined
+  /** Number of chunks that were not appended because `producer` had already stored them. */
+  readonly skippedChunks: number
+}
+
+/** The stream returned by `writable()`. An error caused by a chunk has its number, from 1, in `error.chunk`. */
+export interface WalWritable extends Writable, StreamReport {
+  /** With `input: 'lines'`, once the input has ended: the size of its last line if that had no newline. Otherwise 0. */
+  readonly unterminatedBytes: number
+  /**
+   * Resolves with the report once no accepted entry is still being written. Never rejects. Use it after a failed
+   * pipeline, which can reject before the last commit.
+   */
+  settled(): Promise<StreamReport>
+}
+
+/** The stream returned by `transform()`. It reports like a `WalWritable`. */
+export interface WalTransform extends Transform, StreamReport, Pick<WalWritable, 'settled' | 'unterminatedBytes'> {}
