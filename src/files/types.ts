@@ -1,0 +1,65 @@
+import type { WalError } from '../core/errors.js'
+import type { EntryInput } from '../core/types/entries.js'
+
+export interface FollowFilesOptions<In = unknown> {
+  /**
+   * The log keeps this folder's positions under this name, so give each folder its own. Under another name, every file is
+   * stored again. One name holds 900 files, and no file is added once the log has 960 producers.
+   */
+  name: string
+  /**
+   * Selects files in all subfolders by their path within the folder, with `/` as the separator. A file is also selected if
+   * its path matches without a rotation suffix, so `/\.log$/` includes `app.log.1` and `app.log-20260101.gz`. Names that
+   * begin with a dot or end with a tilde are never selected. Select only files that are written from start to end.
+   */
+  match: RegExp
+  /** Stores what the files hold now, and resolves. Default: follow the files until `signal` aborts. */
+  once?: boolean | undefined
+  /**
+   * Turns a line into an entry. Return undefined to leave the line out, such as a header, and throw if it is invalid.
+   * Default: the line is stored as by `writable({ input: 'lines' })`.
+   */
+  parse?: ((line: string, path: string) => EntryInput<In> | undefined) | undefined
+  /** Receives each invalid line, which is then skipped, and again after a crash. Default: the call rejects. */
+  onInvalid?: ((error: WalError, line: Buffer, where: { path: string; offset: number }) => void) | undefined
+  /** With `'keep'`, a last line without a newline is stored once its file has settled. Default: `'wait'`. */
+  unterminated?: 'wait' | 'keep' | undefined
+  /** With `'store'`, a file that looks like an edited one is stored from its start. Default: `'refuse'`. */
+  edited?: 'refuse' | 'store' | undefined
+  /** How long a file must be unchanged to count as settled, and how long a doubt may last. Default: 10,000. */
+  settleMs?: number | undefined
+  /** The pause between listings if the system reports no change, as on NFS. Default: 10 ms per file, at least 1,000. */
+  pollMs?: number | undefined
+  /** Ends the call, which then resolves. */
+  signal?: AbortSignal | undefined
+}
+
+/** A file with bytes that are not stored. */
+export interface UnreadFile {
+  readonly path: string
+  /**
+   * - `'unterminated'`: its last line has no newline.
+   * - `'copy'`: it looks like the start of a longer file that was stored.
+   * - `'duplicate'`: another file has the same bytes.
+   * - `'edited'`: it resembles a file that was stored and is gone, but does not continue it.
+   * - `'unreadable'`: reading fails, or the compression is not gzip.
+   * - `'limit'`: the log has no room for another position. The file is read once others are removed.
+   */
+  readonly reason: 'unterminated' | 'copy' | 'duplicate' | 'edited' | 'unreadable' | 'limit'
+  /** Whether it needs a person. Such a file also fails `health()` while the call runs. */
+  readonly isRefused: boolean
+  readonly message: string
+}
+
+export interface FilesReport {
+  /** The entries that this call has appended. */
+  readonly entries: number
+  readonly invalidLines: number
+  /** The size of the changes that the last listing found, and that the call has not reached yet. */
+  readonly lagBytes: number
+  /** New inodes that added nothing, because they had the bytes of a stored file. A rotated file's gzip is one. Each is logged. */
+  readonly skippedFiles: number
+  /** Files that left the folder with bytes that a listing had shown and that were not stored. Each is logged. */
+  readonly vanishedFiles: number
+  readonly unread: readonly UnreadFile[]
+}
