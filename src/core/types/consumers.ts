@@ -188,6 +188,8 @@ export interface RunOptions<T> {
    * An entry whose key has been deleted since is skipped instead. **Letters that are already stored are yours to
    * erase:** after `deleteKey()`, await `waitForProcessed()` and then call `deleteKey()` on the dead-letter log too.
    * First redeliver any letter of that key with the header `walrus-deletion`, which is a deletion that the sink missed.
+   * The header takes the place of `firstVersion`. It is 'true' for `isDeletion()`, and 'earlier' for any other entry
+   * that deletes. The letter of a letter keeps it.
    */
   deadLetter?:
     | DeadLetterLog<T>
