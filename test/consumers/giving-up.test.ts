@@ -260,8 +260,8 @@ describe('the error policy', () => {
       ['retry', 2],
       [event, 2],
     ])
-    expect(lines.filter(each => each.startsWith('warn: entry'))).toEqual([
-      'warn: entry failed, retrying',
+    expect(lines.filter(each => /^warn: (entry|consumer handler)/.test(each))).toEqual([
+      'warn: consumer handler failed, retrying',
       `warn: ${line}`,
     ])
     expect(dead.durableIndex).toBe(event === 'deadLetter' ? 1 : 0)
