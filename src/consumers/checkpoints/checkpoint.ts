@@ -127,6 +127,14 @@ export class Checkpoint {
     this.invalidate()
   }
 
+  /** Stops calling `beforeWrite`. The progress that it has not covered can then never be stored, so that is given up. */
+  endBeforeWrite(): void {
+    this.beforeWrite = undefined
+    if (this.#current === undefined || this.#current.index <= (this.#stored?.index ?? 0)) return
+    this.#current = this.#stored
+    this.#unstoredSeek = undefined
+  }
+
   /** Adopts the stored position. A position set by this process is kept, and storing it detects any conflict. */
   reload(schedule: WriteSchedule, signal: AbortSignal): Promise<void> {
     const { name } = this.#config

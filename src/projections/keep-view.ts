@@ -1,0 +1,44 @@
+import { RUN_HOOKS, type RunHooks } from '../consumers/delivery/run-hooks.js'
+import type { RunScope } from '../consumers/delivery/run-scope.js'
+import type { RunOptions } from '../core/types/consumers.js'
+import type { Entry } from '../core/types/entries.js'
+import type { ReadableWal } from '../core/types/log.js'
+import type { ProjectOptions } from './project-options.js'
+import type { View } from './view.js'
+import { ViewRun } from './view-run.js'
+
+/** Keeps a view current as the consumer `name`. It serves `project()` and a read model, which check their arguments. */
+export async function keepView<T>(
+  wal: ReadableWal<T>,
+  name: string,
+  view: View<T>,
+  options: Omit<ProjectOptions<T>, 'readPosition' | 'apply'>,
+): Promise<void> {
+  const { from, filter, ...passedOn } = options
+  const { signal, handlerTimeoutMs, chunkMaxEntries, chunkMaxBytes, retry, ...consumerOptions } = passedOn
+  // A shutdown that overtakes the start may have closed the log too.
+  if (signal?.aborted) return
+
+  let run: ViewRun<T> | undefined
+  const reportingFilter = filter && ((entry: Entry<T>) => filter(entry) || run!.reportFiltered(entry))
+  const consumer = wal.consumer(name, { ...consumerOptions, filter: reportingFilter })
+  function followView(scope: RunScope<T>) {
+    run = new ViewRun(scope, view, from)
+    return run
+  }
+  const hooks: RunHooks<T> = { followView, beforeCheckpoint: view.sync && (async () => view.sync!()) }
+  const runOptions: RunOptions<T> = {
+    ...{ signal, handlerTimeoutMs, chunkMaxEntries, chunkMaxBytes, retry, [RUN_HOOKS]: hooks },
+    wholeBatches: true,
+    onError: error => run!.onError(error),
+  }
+
+  try {
+    await consumer.run(() => undefined, runOptions)
+    await consumer.close()
+  } finally {
+    // A checkpoint that cannot be stored must not hide why the run has ended.
+    await consumer.close().catch(() => undefined)
+    run?.end()
+  }
+}

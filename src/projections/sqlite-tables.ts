@@ -1,0 +1,223 @@
+import { reasonOf, WalError } from '../core/errors.js'
+import type { WalInternals } from '../core/internals.js'
+import { OnDeleteRule } from '../core/on-delete.js'
+import type { Entry } from '../core/types/entries.js'
+import { invalidOption, show, wrongType } from '../core/validate.js'
+import { types } from '../util/builtins.js'
+import { systemClock } from '../util/clock.js'
+import { discardIfPromise } from '../util/promises.js'
+import { TIME_SLICE_MS } from '../util/timers.js'
+import type { ReadModelOptions } from './read-model-options.js'
+
+/** What has been read, and not applied yet. */
+export interface Backlog<T> {
+  readonly entries: Entry<T>[]
+  /** The indexes at which a transaction may end. They need not be those of `entries`, which a prefix filters. */
+  readonly batchEnds: number[]
+}
+
+/** The database of a read model. All of its SQL is here, for both `catchUp()` and `run()`. */
+export class SqliteTables<T> {
+  readonly #options: ReadModelOptions<T>
+  readonly #onDeleteRule: OnDeleteRule
+  readonly #select: { get(): unknown }
+  readonly #replace: { run(...values: string[]): unknown }
+
+  constructor(internals: WalInternals, options: ReadModelOptions<T>) {
+    this.#options = options
+    const problem =
+      'A read model may keep the rows of a deleted key. Pass onDelete(key) to readModel(), and delete them there'
+    this.#onDeleteRule = new OnDeleteRule(internals, options, problem)
+
+    const { database } = options
+    const columns = 'id INTEGER PRIMARY KEY, position TEXT NOT NULL, prefix TEXT NOT NULL'
+    fromDriver(database.exec(`CREATE TABLE IF NOT EXISTS walrus_position (${columns})`))
+    // Otherwise SQLite only marks the space of a deleted row as free.
+    if (options.onDelete !== undefined) database.exec('PRAGMA secure_delete = ON')
+    this.#select = fromDriver(database.prepare('SELECT position, prefix FROM walrus_position'))
+    this.#replace = database.prepare('REPLACE INTO walrus_position VALUES (1, ?, ?)')
+  }
+
+  /** False if the driver does not tell. The two names are node:sqlite's and better-sqlite3's. */
+  get isClosed(): boolean {
+    const { isOpen, open } = this.#options.database as { isOpen?: boolean; open?: unknown }
+    return (isOpen ?? open) === false
+  }
+
+  /** Async functions are not even called, because whatever follows the first await would write after the rollback. */
+  assertSynchronous(): void {
+    for (const name of ['apply', 'onDelete'] as const)
+      if (types.isAsyncFunction(this.#options[name]))
+        throw wrongType(`${name}() must be synchronous, but is an async function. Nothing was applied`)
+  }
+
+  /** Throws if a crash could corrupt the file, and so take away even what sync() has covered. */
+  assertCrashSafe(): void {
+    if (Number(this.#pragma('synchronous').synchronous) === 0)
+      throw invalidOption(
+        'run() lets retention delete the entries that the database has applied, but with synchronous = OFF, power loss can corrupt it. Set PRAGMA synchronous = NORMAL',
+      )
+    const mode = this.#pragma('journal_mode').journal_mode
+    if ((mode === 'off' || mode === 'memory') && this.#pragma('database_list').file)
+      throw invalidOption(
+        `run() lets retention delete the entries that the database has applied, but with journal_mode = ${mode.toUpperCase()}, a crash can corrupt it. Set PRAGMA journal_mode = WAL`,
+      )
+  }
+
+  /** On macOS, a plain fsync stops at the drive's cache. It stays on, because SQLite's own checkpoints need it too. */
+  enableFullFsync(): void {
+    this.#options.database.exec('PRAGMA fullfsync = ON')
+  }
+
+  position(): string | undefined {
+    const row = fromDriver(this.#select.get()) as { position: string; prefix: string } | undefined
+    const { keyPrefix = '' } = this.#options
+    if (!row || row.prefix === keyPrefix) return row?.position
+    // A driver with callbacks returns its statement.
+    if (row.prefix === undefined) throw unsupportedDriver()
+
+    const message = `The database holds a read model with the keyPrefix '${row.prefix}', not '${keyPrefix}'. Give each read model its own database file.`
+    throw new WalError('WAL_MISMATCH', message)
+  }
+
+  /**
+   * Applies the first batches of the backlog in one transaction, removes them from it, and returns the new position.
+   * Returns undefined, and changes nothing, if the stored position is no longer `expected`.
+   */
+  commit(expected: string | undefined, backlog: Backlog<T>, positionAt: (index: number) => string): string | undefined {
+    // A race that is already lost need not wait for the write lock.
+    if (this.position() !== expected) return undefined
+
+    return this.#inTransaction(() => {
+      if (this.position() !== expected) return undefined
+      const position = positionAt(applyBatches(backlog, entry => this.#apply(entry)))
+      this.#store(position)
+      return position
+    })
+  }
+
+  /**
+   * Makes every commit so far survive power loss. SQLite has no command that only syncs, so this commits the same
+   * position again, with a sync. That covers all earlier commits, also those of other processes.
+   */
+  sync(): void {
+    const { database } = this.#options
+    const { synchronous } = this.#pragma('synchronous')
+    // EXTRA equals FULL in WAL mode. A rollback journal needs it, or the journal can return and undo the commit.
+    database.exec('PRAGMA synchronous = EXTRA')
+    try {
+      this.#inTransaction(() => {
+        const position = this.position()
+        // SQLite can skip a write that changes nothing, and then syncs nothing.
+        database.exec('DELETE FROM walrus_position')
+        if (position !== undefined) this.#store(position)
+      })
+    } finally {
+      database.exec(`PRAGMA synchronous = ${synchronous}`)
+    }
+  }
+
+  /** Does nothing unless the journal mode is WAL. */
+  emptySqliteLog(): void {
+    if (!this.#pragma('wal_checkpoint(TRUNCATE)').busy) return
+    const message =
+      "compact() cannot empty SQLite's write-ahead log, because another connection has a query or a transaction open. Deleted rows may still be on disk. Call it again once that has ended."
+    throw new WalError('WAL_TIMEOUT', message)
+  }
+
+  /** The statement is not kept, because SQLite answers some pragmas when it prepares them. */
+  #pragma(text: string): Partial<Record<'synchronous' | 'journal_mode' | 'file' | 'busy', unknown>> {
+    return this.#options.database.prepare(`PRAGMA ${text}`).get() as object
+  }
+
+  #store(position: string): void {
+    fromDriver(this.#replace.run(position, this.#options.keyPrefix ?? ''))
+  }
+
+  #inTransaction<Result>(work: () => Result): Result {
+    const { database } = this.#options
+    database.exec('BEGIN IMMEDIATE')
+    try {
+      const result = work()
+      database.exec('COMMIT')
+      return result
+    } catch (error) {
+      try {
+        database.exec('ROLLBACK')
+      } catch {
+        // After some errors, SQLite has already rolled back.
+      }
+      throw error
+    }
+  }
+
+  #apply(entry: Entry<T>): void {
+    const { database, apply, onDelete } = this.#options
+    if (this.#onDeleteRule.callsOnDelete(entry))
+      callInTransaction(database, 'onDelete', entry, ({ key }) => onDelete!(key!))
+    if (this.#onDeleteRule.callsHandler(entry)) callInTransaction(database, 'apply', entry, apply)
+  }
+}
+
+/** Applies the first batches of the backlog, and removes them from it. Returns the index at which the last one ends. */
+function applyBatches<T>({ entries, batchEnds }: Backlog<T>, apply: (entry: Entry<T>) => void): number {
+  // A transaction blocks the event loop and other processes, so it ends with the first batch that ends after this time.
+  const deadline = systemClock.monotonic() + TIME_SLICE_MS
+  let entryCount = 0
+  let batchCount = 0
+  for (const batchEnd of batchEnds) {
+    while (entryCount < entries.length && entries[entryCount]!.index <= batchEnd) apply(entries[entryCount++]!)
+    batchCount++
+    if (systemClock.monotonic() >= deadline) break
+  }
+
+  entries.splice(0, entryCount)
+  return batchEnds.splice(0, batchCount).at(-1)!
+}
+
+function callInTransaction<T>(
+  database: object,
+  name: string,
+  entry: Entry<T>,
+  callback: (entry: Entry<T>) => void,
+): void {
+  let result: unknown
+  try {
+    result = callback(entry)
+  } catch (cause) {
+    const { index, key } = entry
+    throw Object.assign(new Error(`${name}() failed at ${nameOf(entry)}: ${reasonOf(cause)}`, { cause }), {
+      index,
+      key,
+    })
+  }
+
+  if (discardIfPromise(result))
+    throw wrongType(
+      `${name}() must be synchronous, but returned a promise or a query that has not run, at ${nameOf(entry)}. The transaction was rolled back. With Drizzle, end each query with .run(). If a promise has written to the database since, the tables are wrong. Before you replace the file, see walrus-wal/docs/guides/projections.md#rebuilding-a-view`,
+    )
+
+  // SQLite rolls back by itself after some errors, such as a full disk. If the callback has caught one, the remaining entries and
+  // the position would each commit alone, without the entries before them. The two names are node:sqlite's and better-sqlite3's.
+  const { isTransaction, inTransaction } = database as { isTransaction?: boolean; inTransaction?: boolean }
+  if ((isTransaction ?? inTransaction) === false)
+    throw wrongType(
+      `${name}() ended the transaction at ${nameOf(entry)}. It must not commit, roll back or catch the errors of SQLite`,
+    )
+}
+
+function nameOf({ index, key }: Entry<unknown>): string {
+  return key === undefined ? `entry ${index}` : `entry ${index} of key ${show(key)}`
+}
+
+/** Returns the result of a call to the driver, unless it is a promise. */
+function fromDriver<Result>(result: Result): Result {
+  if (discardIfPromise(result)) throw unsupportedDriver()
+  return result
+}
+
+function unsupportedDriver(): TypeError {
+  return wrongType(
+    'readModel() does not support an asynchronous driver. Use a synchronous one that returns rows as objects, such as node:sqlite or better-sqlite3',
+  )
+}

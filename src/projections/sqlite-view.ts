@@ -1,0 +1,57 @@
+import { WalError } from '../core/errors.js'
+import { nextTurn } from '../util/timers.js'
+import type { SqliteTables } from './sqlite-tables.js'
+import type { View } from './view.js'
+
+/** A callback that is not synchronous, another `keyPrefix`, and a closed database. */
+const FATAL_CODES: readonly unknown[] = ['ERR_INVALID_ARG_TYPE', 'WAL_MISMATCH', 'WAL_CLOSED']
+
+/**
+ * The tables of a read model, as the view of run(). Throws if they are not fit for it. To the run, a `catchUp()` is just
+ * another instance, which is sometimes faster.
+ */
+export function sqliteView<T>(tables: SqliteTables<T>, name: string): View<T> {
+  function ifOpen<Result>(work: () => Result): Result {
+    if (!tables.isClosed) return work()
+    const message = `The database of the read model '${name}' is not open. Nothing is lost: the next run() continues where the database is. Close the database only after run() has settled.`
+    throw new WalError('WAL_CLOSED', message)
+  }
+
+  tables.assertSynchronous()
+  ifOpen(() => tables.assertCrashSafe())
+  tables.enableFullFsync()
+
+  return {
+    call: 'run()',
+    readPosition: () => ifOpen(() => tables.position()),
+
+    async apply(entries, { signal, entryId }, call) {
+      // The run passes on entries that are in memory without a pause, so transactions would add up to one long block.
+      await nextTurn()
+      signal.throwIfAborted()
+
+      const { firstIndex, lastIndex, previousPosition } = entries
+      const innerEnds = call.batchEnds!.filter(end => end >= firstIndex && end < lastIndex)
+      const backlog = { entries: [...entries], batchEnds: [...innerEnds, lastIndex] }
+      let endIndex = lastIndex
+      const positionAt = (index: number) => {
+        endIndex = index
+        return entryId({ index })
+      }
+
+      if (ifOpen(() => tables.commit(previousPosition ?? undefined, backlog, positionAt)) === undefined) return false
+      call.stopAfter(endIndex)
+      return true
+    },
+
+    sync: () =>
+      ifOpen(() => {
+        // The application may have changed a pragma since the start.
+        tables.assertCrashSafe()
+        tables.sync()
+      }),
+
+    // The errors that `apply` and `onDelete` throw are wrapped, so they have no code.
+    isFatal: error => FATAL_CODES.includes(Object(error).code),
+  }
+}
