@@ -148,7 +148,7 @@ test('rejects an asynchronous schema without an unhandled rejection', async () =
   const validate = () => Promise.reject(new Error('late'))
   const rejecting = { '~standard': { version: 1, vendor: 'test', validate } } as StandardSchema<string>
   for (const schema of [rejecting, z.string().refine(async () => true)]) {
-    expect(captureError(() => encodeData(json({ schema }), 'x'))).toMatchObject({ code: 'WAL_INVALID_ENTRY' })
+    expect(captureError(() => encodeData(json({ schema }), 'x'))).toBeInstanceOf(TypeError)
   }
   await new Promise(resolve => setImmediate(resolve))
 })

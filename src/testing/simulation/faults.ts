@@ -1,3 +1,4 @@
+import { refusePromise } from '../../core/callbacks.js'
 import { type ErrnoName, errnoError } from './errors.js'
 import type { SimulatedOperation } from './operation.js'
 
@@ -32,7 +33,7 @@ export class ArmedFault {
   }
 
   fires(operation: SimulatedOperation): boolean {
-    if (this.fault.filter && !this.fault.filter(operation)) return false
+    if (this.fault.filter && !refusePromise('filter', this.fault.filter(operation))) return false
     this.#untilNth--
     const fires = this.#untilNth === 0 || (this.#untilNth < 0 && this.fault.sticky === true)
     if (fires) this.fired++

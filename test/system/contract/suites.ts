@@ -4,6 +4,7 @@ import { internalsOf } from '../../../src/core/internals.js'
 import { abortSuite } from './abort-suite.js'
 import { aggregatesSuite } from './aggregates-suite.js'
 import { appendSuite } from './append-suite.js'
+import { asyncContextSuite } from './async-context-suite.js'
 import { backpressureSuite } from './backpressure-suite.js'
 import { barrierSuite } from './barrier-suite.js'
 import { busyWriterSuite } from './busy-writer-suite.js'
@@ -55,6 +56,7 @@ export function basicSuites(createFixture: FixtureFactory): void {
   consumerSuite(createFixture)
   concurrentReadersSuite(createFixture)
   followSuite(createFixture)
+  asyncContextSuite(createFixture)
   if (createFixture.hasFiles === false) return
   concurrentTruncationSuite(createFixture)
 }

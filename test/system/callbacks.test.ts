@@ -1,0 +1,251 @@
+/* The rules for the application's callbacks: which must be synchronous, and in which async context they run. */
+import { AsyncLocalStorage } from 'node:async_hooks'
+import { join } from 'node:path'
+import { pipeline } from 'node:stream/promises'
+import { lastValueFrom, of } from 'rxjs'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { copyWal } from '../../src/admin/index.js'
+import { forwardToHttp } from '../../src/http/index.js'
+import {
+  aggregates,
+  type Encoding,
+  followWal,
+  json,
+  openWal,
+  project,
+  type RunOptions,
+  readModel,
+  snapshotStore,
+  type Wal,
+} from '../../src/index.js'
+import { shareWal } from '../../src/shared/index.js'
+import { openStateStore } from '../../src/state-store/index.js'
+import { appendTo, consume, observe } from '../../src/streams/rxjs/index.js'
+import { MemoryStorage, openMemoryWal, SimulatedFileSystem } from '../../src/testing/index.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
+import { turns } from '../helpers/waiting.js'
+import { asyncContextTests } from './contract/async-context-suite.js'
+
+/** It is no async function, so only its result shows the mistake. */
+const rejecting = (() => Promise.reject(new Error('must not be unhandled'))) as () => never
+const ignore = () => undefined
+/** Stands for every error policy, and for every handler. None of them may be called. */
+const forbidden = vi.fn((): undefined => undefined)
+
+function closeLater<T extends { close(): Promise<void> }>(closable: T): T {
+  onTestFinished(() => closable.close().catch(ignore))
+  return closable
+}
+
+async function emptyLog(encoding: Encoding<unknown> = json(), storage?: MemoryStorage): Promise<Wal<unknown>> {
+  return closeLater(await openMemoryWal({ encoding, storage }))
+}
+
+/** Has two entries of the key `k`, which `json()` has written. */
+async function filledLog(encoding?: Encoding<unknown>): Promise<Wal<unknown>> {
+  const storage = new MemoryStorage()
+  const writer = await emptyLog(json(), storage)
+  await writer.appendEntries([1, 2].map(data => ({ data, key: 'k', timestamp: 1000 })))
+  await writer.close()
+  return emptyLog(encoding, storage)
+}
+
+async function withDeletion(): Promise<Wal<unknown>> {
+  const wal = await filledLog()
+  await wal.deleteKey('k', 0)
+  return wal
+}
+
+async function newStore(output?: Wal<unknown>) {
+  return closeLater(await openStateStore(await emptyLog(), { output }))
+}
+
+const newSnapshots = (encoding?: Encoding<unknown>, fileSystem = new SimulatedFileSystem()) =>
+  snapshotStore('/snapshots', { encoding, fileSystem })
+
+/** The driver's answers do not matter here, and Node.js 20 has no SQLite. */
+const database = { exec: ignore, prepare: () => ({ get: ignore, run: ignore }) }
+
+type Routes = Record<string, () => Promise<unknown>>
+
+/** Every way to read entries with `filters` from a log with `encoding`. */
+function reads(filters: object, encoding?: Encoding<unknown>): Routes {
+  const log = () => filledLog(encoding)
+  const run = (options: RunOptions<unknown>) => async () => (await log()).consumer('c', filters).run(forbidden, options)
+  return {
+    'replay()': async () => (await log()).replay(filters).toArray(),
+    'a reverse replay()': async () => (await log()).replay({ ...filters, reverse: true }).toArray(),
+    'tail()': async () => (await log()).tail(filters).next(),
+    'tail() of a key': async () => (await log()).tail({ ...filters, key: 'k' }).next(),
+    'readable()': async () => (await log()).readable({ ...filters, live: false }).toArray(),
+    NDJSON: async () => (await log()).readable({ ...filters, live: false, as: 'ndjson' }).toArray(),
+    'Server-Sent Events': async () => (await log()).readable({ ...filters, live: false, as: 'sse' }).toArray(),
+    'observe()': async () => lastValueFrom(observe(await log(), { ...filters, live: false })),
+    'chunks() of a consumer': async () => (await log()).consumer('c', filters).chunks().next(),
+    "run() with 'skip'": run({ onError: 'skip' }),
+    'run() with an onError function': run({ onError: forbidden as never }),
+    'run() with dead letters': run({ deadLetter: forbidden as never }),
+    "a concurrent run() with 'skip'": run({ concurrency: 2, onError: 'skip' }),
+    'consume()': async () => lastValueFrom(consume(await log(), 'c', forbidden, { ...filters, onError: 'skip' })),
+    'forwardToHttp()': async () =>
+      forwardToHttp((await log()).consumer('c', filters), { url: forbidden as never, deadLetter: forbidden as never }),
+    'process() with onError': async () =>
+      (await newStore()).process(await log(), 'c', forbidden, { ...filters, onError: forbidden }),
+  }
+}
+
+function projection(wal: Wal<unknown>, filters: object): Promise<void> {
+  const apply = (entries: readonly unknown[]) => entries.length > 0 && Boolean(forbidden())
+  return project(wal, 'view', { ...filters, readPosition: ignore, apply })
+}
+
+function decodes(encoding: Encoding<unknown>): Routes {
+  const log = () => filledLog(encoding)
+  return {
+    ...reads({}, encoding),
+    'get()': async () => (await log()).get(1),
+    'getSync()': async () => (await log()).getSync(1),
+    'project()': async () => projection(await log(), {}),
+    'readModel()': async () => readModel(await log(), { database, apply: forbidden }).catchUp(),
+    'aggregates()': async () => aggregates(await log(), { initial: () => 0, evolve: forbidden as never }).load('k'),
+    'copyWal()': async () => copyWal(await log(), await emptyLog()),
+    async 'load() of a snapshot'() {
+      const [wal, fileSystem] = [await filledLog(), new SimulatedFileSystem()]
+      await newSnapshots(json(), fileSystem).save(wal, 1, {})
+      return newSnapshots(encoding, fileSystem).load(wal)
+    },
+  }
+}
+
+function encodes(encoding: Encoding<unknown>): Routes {
+  const log = () => emptyLog(encoding)
+  const options = { onInvalid: forbidden }
+  return {
+    'append()': async () => (await log()).append(1),
+    'writable() with onInvalid': async () => pipeline([1], (await log()).writable(options)),
+    'transform() with onInvalid': async () => (await log()).transform(options).end(1).toArray(),
+    'appendTo() with onInvalid': async () => lastValueFrom(of(1).pipe(appendTo(await log(), options))),
+    'lines with onInvalid': async () =>
+      pipeline(['1\n'], (await log()).writable({ ...options, input: 'lines', as: 'json' })),
+    'emit() with onError': async () =>
+      (await newStore(await log())).process(await filledLog(), 'c', (_, tx) => tx.emit(1), { onError: forbidden }),
+    'save() of a snapshot': async () => newSnapshots(encoding).save(await filledLog(), 1, {}),
+  }
+}
+
+const schema = { '~standard': { version: 1, vendor: 'test', validate: rejecting } } as const
+const counter = { initial: () => 0, evolve: (count: number) => count + 1 }
+
+/**
+ * Every callback of the public API that must be synchronous, with the routes that call it. The others may return a
+ * promise, which is either awaited or, for a notification such as `onInvalid`, `onProgress` or a listener, ignored.
+ */
+const SYNCHRONOUS: Record<string, Routes> = {
+  filter: {
+    ...reads({ filter: rejecting }),
+    'project()': async () => projection(await filledLog(), { filter: rejecting }),
+    'a concurrent run() with maxAgeMs': async () =>
+      (await filledLog())
+        .consumer('c', { filter: rejecting })
+        .run(forbidden, { concurrency: 2, maxAgeMs: 1, deadLetter: forbidden as never }),
+    async 'failNth()'() {
+      const fileSystem = new SimulatedFileSystem()
+      fileSystem.failNth(1, { filter: rejecting })
+      return fileSystem.list('/')
+    },
+  },
+  filterMetadata: reads({ filterMetadata: rejecting }),
+  until: { 'Server-Sent Events': async () => (await filledLog()).readable({ as: 'sse', until: rejecting }).toArray() },
+  upcast: decodes(json({ upcast: rejecting })),
+  decode: decodes({ ...json(), decode: rejecting }),
+  encode: encodes({ ...json(), encode: rejecting }),
+  encodeInto: { 'append()': async () => (await emptyLog({ ...json(), encodeInto: rejecting })).append(1) },
+  'schema.validate': {
+    ...encodes(json({ schema })),
+    validateOnRead: async () =>
+      (await filledLog(json({ schema, validateOnRead: true }))).consumer('c').run(forbidden, { onError: 'skip' }),
+  },
+  sequence: {
+    'writable() with onInvalid': async () =>
+      pipeline([1], (await emptyLog()).writable({ producer: { id: 'p', sequence: rejecting }, onInvalid: forbidden })),
+  },
+  initial: { 'aggregates()': async () => aggregates(await filledLog(), { ...counter, initial: rejecting }).load('k') },
+  evolve: { 'aggregates()': async () => aggregates(await filledLog(), { ...counter, evolve: rejecting }).load('k') },
+  decide: { 'update()': async () => aggregates(await filledLog(), counter).update('k', rejecting) },
+  apply: { 'readModel()': async () => readModel(await filledLog(), { database, apply: rejecting }).catchUp() },
+  onDelete: {
+    'readModel()': async () =>
+      readModel(await withDeletion(), { database, apply: ignore, onDelete: rejecting }).catchUp(),
+    'process() with onError': async () =>
+      (await newStore()).process(await withDeletion(), 'c', ignore, { onDelete: rejecting, onError: forbidden }),
+  },
+  change: { 'update()': async () => (await newStore()).update(rejecting) },
+  step: {
+    'process() with onError': async () =>
+      (await newStore()).process(await filledLog(), 'c', rejecting, { onError: forbidden }),
+  },
+  onError: {
+    'process()': async () =>
+      (await newStore()).process(await filledLog(), 'c', () => JSON.parse(''), { onError: rejecting }),
+  },
+}
+
+// Vitest fails the run if a rejection is unhandled.
+describe.each(Object.entries(SYNCHRONOUS))('a promise from %s', (name, routes) => {
+  test.each(Object.entries(routes))('fails %s with a TypeError', async (_route, call) => {
+    forbidden.mockClear()
+    const error = await call().catch(thrown => thrown)
+    expect(error).toBeInstanceOf(TypeError)
+    expect((error as Error).message).toContain(`${name}() must be synchronous`)
+    await turns()
+    expect(forbidden).not.toHaveBeenCalled()
+  })
+})
+
+// The contract suites run these tests on the writer of each backend.
+describe('on a follower', () => {
+  asyncContextTests(async encoding => {
+    const fileSystem = new SimulatedFileSystem()
+    const writer = closeLater(await openWal('/log', { encoding, fileSystem }))
+    return { writer, reader: closeLater(await followWal('/log', { encoding, fileSystem, pollIntervalMs: 1 })) }
+  }, /consumer|run/)
+})
+
+describe.skipIf(process.platform === 'win32')('on a shared log', () => {
+  asyncContextTests(async encoding => {
+    const directory = join(tempDirectory('callbacks'), 'log')
+    const writer = closeLater(await shareWal(directory, { encoding }))
+    return { writer, reader: closeLater(await shareWal(directory, { encoding })) }
+  }, /consumer|run/)
+})
+
+describe('the async context of the caller', () => {
+  const tenant = new AsyncLocalStorage<string>()
+  const asEachTenant = <R>(call: (name: string) => R) =>
+    Promise.all(['north', 'south'].map(name => tenant.run(name, call, name)))
+
+  test('is that of the function of update() in a state store', async () => {
+    const store = await newStore()
+    expect(await asEachTenant(() => store.update(() => tenant.getStore()))).toEqual(['north', 'south'])
+  })
+
+  test('is that of the filter of process()', async () => {
+    const [store, input] = [await newStore(), await filledLog()]
+    const seen: string[] = []
+    const filter = (name: string) => () => seen.push(`${name} as ${tenant.getStore()}`) > 0
+    const running = asEachTenant(name => store.process(input, name, ignore, { from: 2, filter: filter(name) }))
+    await vi.waitUntil(() => seen.length === 2, { timeout: 20_000 })
+    await Promise.all([store.close(), running])
+    expect(seen.sort()).toEqual(['north as north', 'south as south'])
+  })
+
+  test('is that of decide(), also after a conflict', async () => {
+    const counters = aggregates(await emptyLog(), counter)
+    await asEachTenant(name =>
+      counters.update('k', () => {
+        expect(tenant.getStore()).toBe(name)
+        return [name]
+      }),
+    )
+  })
+})
