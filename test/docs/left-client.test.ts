@@ -1,4 +1,5 @@
-// Each sample that streams a log to an HTTP response must close its cursor, whenever the client leaves.
+// Each sample that streams a log to an HTTP response must close its cursor, whenever the client leaves, and must open
+// none for a request that waits behind another one.
 import { readFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { runNode } from '../helpers/process.js'
@@ -35,7 +36,12 @@ const CLIENTS = `
   // More than a stream buffers, so that a finite read is not complete before its client leaves.
   await wal.appendBatch(Array(2000).fill({ text: 'x'.repeat(10_000) }), { key: 'seat-1' })
 
+  let streams
+  const readable = wal.readable.bind(wal)
+  wal.readable = options => (streams++, readable(options))
+
   async function cursorsAfter({ requests, leavesEarly }) {
+    streams = 0
     const arrived = []
     const server = http.createServer((...exchange) => arrived.push(exchange))
     await events.once(server.listen(0, '127.0.0.1'), 'listening')
@@ -50,7 +56,11 @@ const CLIENTS = `
     // A client leaves early while the server awaits something else, such as authentication.
     if (leavesEarly) await leave()
     const [first] = arrived.map(exchange => handle(...exchange))
-    if (!leavesEarly) await events.once(client, 'readable').then(leave)
+    if (!leavesEarly) {
+      await events.once(client, 'readable')
+      if (streams > 1) console.log('a waiting request has a stream')
+      await leave()
+    }
     await first
 
     for (let polls = 0; polls < 500 && wal.stats().cursors > 0; polls++) await timers.setTimeout(10)

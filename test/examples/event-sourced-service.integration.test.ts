@@ -119,7 +119,7 @@ type Service = Awaited<ReturnType<typeof startService>>
 async function subscribe({ open }: Service, lastKey: string) {
   const feed = { indexes: [] as number[], connections: 0 }
   let lastEventId = ''
-  const connect = () => open({ path: '/feed', headers: { 'last-event-id': lastEventId } })
+  const connect = () => open({ path: '/feed', headers: { accept: 'text/event-stream', 'last-event-id': lastEventId } })
   async function read(response: IncomingMessage): Promise<boolean> {
     expect(response.statusCode).toBe(200)
     feed.connections++

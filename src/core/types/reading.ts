@@ -125,7 +125,8 @@ export interface ReadableOptions<T = unknown> extends TailOptions<T> {
   /**
    * With `as: 'sse'`: ends the stream after the first entry for which this returns true. An `EventSource` reconnects
    * when a response ends. If `lastEventId` is the id of that last entry, the stream therefore ends without any output.
-   * Answer such a request with status 204, which stops the client (HTML standard, "Server-sent events").
+   * Answer such a request with status 204, which stops the client (HTML standard, "Server-sent events"), as
+   * `sendEvents()` does.
    * @defaultValue The stream follows the log until it is destroyed or the log closes.
    */
   until?: ((entry: Entry<T>) => boolean) | undefined
