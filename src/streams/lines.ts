@@ -4,6 +4,8 @@ import { checkOptions } from '../core/validate.js'
 import { LineSplitter, type Lines, lineRules } from './line-splitter.js'
 import { Transform } from './node-stream.js'
 
+const optionRules = /* @__PURE__ */ lineRules()
+
 /**
  * Returns a Transform that splits bytes into lines. To store lines in a log, `writable({ input: 'lines' })` is simpler.
  *
@@ -15,7 +17,7 @@ import { Transform } from './node-stream.js'
  * await pipeline(createReadStream('events.ndjson'), lines({ as: 'json' }), enrich, wal.writable())
  */
 export function lines(options: LinesOptions = {}): NodeTransform & { readonly unterminatedBytes: number } {
-  checkOptions('lines()', options, lineRules())
+  checkOptions('lines()', options, optionRules)
   return new LineStream(new LineSplitter(options))
 }
 
