@@ -151,3 +151,12 @@ it('redelivers the jobs that a shutdown deadline interrupted', async () => {
   const { run } = setup('Graceful shutdown')
   expect([await run(20, 'deadline'), await run(20)]).toEqual([5, 20])
 })
+
+it('ends a shutdown at its deadline, although a job ignores its signal', async () => {
+  const driver = `
+    await wal.append('job')
+    await new Promise(started => void work(() => new Promise(() => started())).catch(() => {}))
+    await shutDown(1)
+    console.log(wal.status === 'closed' ? wal.lastIndex : 0)`
+  expect(await setup('Graceful shutdown', driver).run(1)).toBe(1)
+})

@@ -135,7 +135,8 @@ export interface ReadableWal<out T> extends AsyncDisposable {
   consumers(): ConsumerInfo[]
   /**
    * Commits and fsyncs accepted entries, ends readers and releases the lock. Idempotent. It also resolves for a failed
-   * log. On a paused log, pending appends reject with `WAL_NO_SPACE`.
+   * log. On a paused log, pending appends reject with `WAL_NO_SPACE`, and the number of discarded entries is logged at
+   * `error`. To store them, first await `sync()` while the consumers still run.
    */
   close(): Promise<void>
 }
@@ -288,9 +289,10 @@ export interface Wal<out T, in In = T> extends WalReader<T>, AppendableWal<T, In
   /** Resolves when uncommitted bytes are at most half of `highWaterMark`, and no tail truncation is running. */
   drained(options?: WaitOptions): Promise<void>
   /**
-   * Resolves when every entry accepted before the call is on stable storage.
-   * @throws `WAL_FAILED`, `WAL_CLOSED`, the signal's reason, or `WAL_UNSUPPORTED` on JetStream with
-   * `durability: 'quorum'`.
+   * Resolves when every entry accepted before the call is on stable storage. Concurrent calls share one fsync. In a full
+   * log, it waits until there is space, so pass a `signal` as a deadline.
+   * @throws `WAL_FAILED`, `WAL_CLOSED`, `WAL_NO_SPACE` if the log is closed while it is full, the signal's reason, or
+   * `WAL_UNSUPPORTED` on JetStream with `durability: 'quorum'`.
    */
   sync(options?: { signal?: AbortSignal | undefined }): Promise<void>
   /** Like `writable()`, but emits each entry, decoded from its stored bytes, once it is committed. */
