@@ -1,7 +1,8 @@
 // Consumers with many keys, slots or waiters. The baseline is the same build with few, so a ratio near 1 is the goal.
 import assert from 'node:assert/strict'
+import { pipeline } from 'node:stream/promises'
 import { setImmediate as nextTurn } from 'node:timers/promises'
-import { rawJsonEncoding, serializedJson, times } from '../lib/data.mjs'
+import { payloads, rawJsonEncoding, serializedJson, times } from '../lib/data.mjs'
 
 const ROUNDS_OF_KEYS = 3
 const KEYS = 10_000
@@ -61,7 +62,39 @@ const waiting = callers =>
     return async () => (await Promise.all(times(callers, call))).length
   }
 
+/** Pipes NDJSON into a full log, where only the stored checkpoint of a projection frees space. */
+async function importingBehindView({ walrus, directory, after }) {
+  const retention = { maxBytes: 8 * 2 ** 20, deleteConsumed: true, holdForConsumers: ['view'] }
+  const wal = await walrus.openWal(directory, { encoding: walrus.json(), retention })
+  const view = { position: null, entries: 0 }
+  function apply(entries) {
+    if (view.position !== entries.previousPosition) return false
+    view.position = entries.position
+    view.entries += entries.length
+    return true
+  }
+  const running = walrus.project(wal, 'view', { readPosition: () => view.position, apply })
+  after(async () => {
+    await wal.waitForProcessed('view', wal.lastIndex)
+    assert.equal(view.entries, wal.lastIndex)
+    await Promise.all([wal.close(), running])
+  })
+
+  const [lines, chunks] = [250, 400]
+  const chunk = Buffer.from(times(lines, i => `${JSON.stringify(payloads.json(i))}\n`).join(''))
+  return async () => {
+    await pipeline(Array(chunks).fill(chunk), wal.writable({ input: 'lines' }))
+    return lines * chunks
+  }
+}
+
 export const consumers = [
+  {
+    name: 'import-behind-view',
+    title: 'Import into a full 8 MiB log with a projection',
+    unit: 'entries/s',
+    contenders: { 'walrus-wal': importingBehindView },
+  },
   {
     name: 'many-waiters',
     title: '500 callers in waitForProcessed(), against 10',

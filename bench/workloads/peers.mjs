@@ -14,6 +14,7 @@ import { commandContender, histories } from './commands.mjs'
 import { importJob } from './lines.mjs'
 import { programJobs } from './programs.mjs'
 import { serviceJob } from './service.mjs'
+import { pipedRequestsJob, steadyStateJob } from './small-writes.mjs'
 
 const COLD_START = fileURLToPath(new URL('../lib/cold-start.mjs', import.meta.url))
 /** Entries in the stores that are read or sized. */
@@ -223,7 +224,7 @@ const boundedBuffer = name => async context => {
 
 const inTwoProcesses = workload => ({ ...workload, processes: workload.singleRound ? 1 : 2 })
 
-/** The table in the README: at most eight rows, chosen by job. It must keep the workloads that walrus-wal loses. */
+/** The table in the README: at most nine rows, chosen by job. It must keep the workloads that walrus-wal loses. */
 export const jobs = [
   {
     name: 'retention',
@@ -233,6 +234,7 @@ export const jobs = [
     contenders: { 'walrus-wal': boundedBuffer('walrus-wal'), SQLite: boundedBuffer('SQLite') },
   },
   importJob,
+  pipedRequestsJob,
   { name: 'projection', title: 'Rebuild state from `replay()`', ...readWorkload('json', project) },
   ...programJobs,
   serviceJob,
@@ -241,6 +243,7 @@ export const jobs = [
     title: 'A lone `append()`',
     ...writeWorkload('json', (store, next) => store.appendAlone(next())),
   },
+  steadyStateJob,
   { name: 'recovery', title: 'Start after `kill -9`, mostly loading code', ...coldStartWorkload(50_000) },
   { name: 'disk', title: 'Size', ...diskWorkload() },
 ].map(inTwoProcesses)
