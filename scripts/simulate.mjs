@@ -11,7 +11,7 @@ process.on('exit', () => rmSync(dir, { recursive: true, force: true }))
 
 async function load(name, plugins = []) {
   const input = `test/system/simulation/${name}.ts`
-  await build({ input, platform: 'node', external: ['koffi'], plugins, output: { dir }, logLevel: 'silent' })
+  await build({ input, platform: 'node', plugins, output: { dir }, logLevel: 'silent' })
   return import(pathToFileURL(join(dir, `${name}.js`)))
 }
 

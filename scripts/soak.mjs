@@ -11,7 +11,7 @@ import { parseArgs } from 'node:util'
 
 const OUTPUT = 'build/soak'
 const PROGRAMS = ['crash', 'fuzz', 'kills', 'mutants']
-const MATRICES = ['loaders', 'streams', 'bundlers', 'runtimes', 'types']
+const MATRICES = ['loaders', 'streams', 'bundlers', 'runtimes', 'types', 'package-managers']
 /** A job that runs this long has hung, and fails. */
 const JOB_TIMEOUT_MS = 20 * 60_000
 

@@ -87,7 +87,7 @@ it.runIf(IS_LINUX)('shares a volume between containers of users in its group, an
   const root = dirname(volume)
   const group = 40_000
   // Other users may have no access to the repository.
-  for (const path of ['dist', 'package.json', 'test/shared/member.mjs', 'node_modules/koffi', 'node_modules/@koromix'])
+  for (const path of ['dist', 'package.json', 'test/shared/member.mjs', 'node_modules/@koromix'])
     cpSync(fromRoot(path), join(root, path), { recursive: true })
   cpSync(process.execPath, join(root, 'node'), { dereference: true })
   chmodSync(root, 0o755)

@@ -53,7 +53,7 @@ it('locks the log in a root that contains only Node.js and the installed package
   await using withoutKoffi = await start()
   expect(withoutKoffi.output).toBe('WAL_IO')
 
-  for (const path of ['node_modules/koffi', 'node_modules/@koromix']) copy(fromRoot(path), path)
+  copy(fromRoot('node_modules/@koromix'), 'node_modules/@koromix')
   await using first = await start()
   expect(first.output).toBe('1')
   await using second = await start('/dist/index.cjs')

@@ -1,4 +1,4 @@
-// Bundles smoke.mjs with each bundler and runs the result in a directory without node_modules.
+// Bundles smoke.mjs with each bundler and runs the result in another directory, without the flock command.
 import { chmodSync, cpSync, writeFileSync } from 'node:fs'
 import { Project, report, runIsolated, smokeFailure } from './lib.mjs'
 
@@ -22,7 +22,7 @@ const node = process.execPath
 const outputPath = name => project.path('out', name)
 const bundled = (file, command, ...args) => {
   project.must(command, ...args)
-  return smokeFailure(runIsolated(file, node, '%'))
+  return smokeFailure(runIsolated(project, file, node, '%'))
 }
 const esbuild =
   (name, ...args) =>
@@ -65,12 +65,12 @@ function vite() {
 
 function ncc() {
   project.must(project.bin('ncc'), 'build', 'smoke.mjs', '--out', outputPath('ncc'))
-  return smokeFailure(runIsolated(outputPath('ncc'), node, 'ncc/index.mjs'))
+  return smokeFailure(runIsolated(project, outputPath('ncc'), node, 'ncc/index.mjs'))
 }
 
 function bunCompile() {
   project.must(project.bin('bun'), 'build', '--compile', 'smoke.mjs', '--outfile', outputPath('bun-program'))
-  return smokeFailure(runIsolated(outputPath('bun-program')))
+  return smokeFailure(runIsolated(project, outputPath('bun-program')))
 }
 
 /** Builds a Node.js single executable application. */
@@ -99,7 +99,7 @@ function sea() {
     '--sentinel-fuse',
     'NODE_SEA_FUSE_fce680ab2cc467b6e072b8b5df1996b2',
   )
-  return smokeFailure(runIsolated(outputPath('sea-program')))
+  return smokeFailure(runIsolated(project, outputPath('sea-program')))
 }
 
 /** Checks the bundle size of a program that imports a single export. */

@@ -1,7 +1,7 @@
 import { execFileSync, spawnSync } from 'node:child_process'
-import { cpSync, existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, existsSync, mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
@@ -62,7 +62,7 @@ export class Project {
 
   /** Runs a command in the project and returns its exit code and output. */
   run(command, ...args) {
-    return run(this.directory, command, ...args)
+    return run({ cwd: this.directory }, command, ...args)
   }
 
   /** Like run(), but throws if the command fails. */
@@ -72,28 +72,42 @@ export class Project {
     return output
   }
 
+  removePackages(...names) {
+    for (const name of names) rmSync(this.path('node_modules', name), { recursive: true, force: true })
+  }
+
   remove() {
     rmSync(this.directory, { recursive: true, force: true })
   }
 }
 
-/** Runs a copy of a bundle in an empty directory. The argument '%' is replaced by its path. */
-export function runIsolated(file, ...command) {
+/**
+ * Runs a copy of a bundle as a distroless image would: with an empty PATH, and with only koffi's binary beside it. The
+ * argument '%' is replaced by its path.
+ */
+export function runIsolated(project, file, ...command) {
+  const binaries = project.path('node_modules', '@koromix')
   const directory = mkdtempSync(join(tmpdir(), 'walrus-alone-'))
   const name = file.split('/').at(-1)
+  // Moved instead of copied, because a bundle may contain the path at which it was built.
+  const moved = join(directory, 'node_modules', '@koromix')
+  mkdirSync(dirname(moved))
+  renameSync(binaries, moved)
   try {
     cpSync(file, join(directory, name), { recursive: true })
     if (existsSync(`${file}.files`)) cpSync(`${file}.files`, directory, { recursive: true })
     const [program, ...args] = command.length > 0 ? command : [join(directory, name)]
-    return run(directory, program, ...args.map(arg => (arg === '%' ? join(directory, name) : arg)))
+    const filled = args.map(arg => (arg === '%' ? join(directory, name) : arg))
+    return run({ cwd: directory, env: { ...process.env, PATH: '/nonexistent' } }, program, ...filled)
   } finally {
+    renameSync(moved, binaries)
     rmSync(directory, { recursive: true, force: true })
   }
 }
 
-function run(cwd, command, ...args) {
+export function run(options, command, ...args) {
   const { status, stdout, stderr, error } = spawnSync(command, args, {
-    cwd,
+    ...options,
     encoding: 'utf8',
     timeout: 300_000,
     maxBuffer: 1 << 26,

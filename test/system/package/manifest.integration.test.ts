@@ -20,6 +20,15 @@ describe('package.json', () => {
     expect(manifest.peerDependencies.rxjs).toBe('*')
   })
 
+  it('installs no dependency that has an install script', () => {
+    const { packages } = JSON.parse(readFileSync(fromRoot('package-lock.json'), 'utf8'))
+    expect(Object.keys(packages).filter(path => packages[path].hasInstallScript && !packages[path].dev)).toEqual([])
+  })
+
+  it("pins koffi's binaries to one version, because koffi does not document their direct use", () => {
+    expect([...new Set(Object.values(manifest.optionalDependencies))]).toEqual([expect.stringMatching(/^[\d.]+$/)])
+  })
+
   it('has no install scripts', () => {
     expect(Object.keys(manifest.scripts)).not.toContain('prepare')
     expect(Object.keys(manifest.scripts).filter(name => /install$/.test(name))).toEqual([])
