@@ -1,0 +1,35 @@
+// Runs the unit tests of the files that differ from a commit, HEAD by default. The folders of test/ mirror those of src/.
+// `vitest --changed` would run most of the tier, because most tests import the whole package.
+//
+// Usage: npm run test:changed [-- COMMIT]
+import { execFileSync, spawnSync } from 'node:child_process'
+import { existsSync } from 'node:fs'
+
+const git = (...args) => execFileSync('git', args, { encoding: 'utf8' }).split('\0').filter(Boolean)
+
+/** Returns a test file or a folder of tests, which may not exist. */
+function testsOf(path) {
+  if (path.endsWith('.test.ts')) return path
+  if (path.endsWith('.md')) return 'test/docs/'
+  if (path === 'src/index.ts') return 'test/entry-points.test.ts'
+  if (/^(inspector|src\/inspector-server)\//.test(path)) return 'test/inspector/'
+  if (path.startsWith('examples/')) return 'test/examples/'
+  const folder = /^(?:src|test)\/((?:system\/)?[^/]+)\//.exec(path)?.[1]
+  return folder && `test/${folder}/`
+}
+
+const changed = [
+  ...git('diff', '-z', '--name-only', process.argv[2] ?? 'HEAD', '--'),
+  ...git('ls-files', '-z', '--others', '--exclude-standard'),
+]
+const tests = [...new Set(changed.map(testsOf))].filter(path => path && existsSync(path))
+if (tests.length === 0) {
+  console.log('No changed file has tests of its own.')
+  process.exit(0)
+}
+
+console.log(`Running the unit tests in ${tests.join(', ')}`)
+// Some tests run dist/, and fail if it is older than src/.
+execFileSync(process.execPath, ['scripts/build.mjs'], { stdio: 'inherit' })
+const vitest = ['node_modules/vitest/vitest.mjs', 'run', '--project', 'unit', '--passWithNoTests', ...tests]
+process.exitCode = spawnSync(process.execPath, vitest, { stdio: 'inherit' }).status ?? 1
