@@ -9,6 +9,7 @@ import { openMemoryWal } from '../../src/testing/index.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { type Database, readModelSuite, sumsIn } from './read-model-suite.js'
+import { runSuite } from './run-suite.js'
 
 const DRIVERS = {
   'node:sqlite': 'node:sqlite',
@@ -34,6 +35,7 @@ function startWorker(...args: string[]) {
 }
 
 describe('better-sqlite3', () => readModelSuite(path => connect(DRIVERS['better-sqlite3'], path)))
+describe('run() with better-sqlite3', () => runSuite(path => connect(DRIVERS['better-sqlite3'], path)))
 
 it.each(Object.entries(DRIVERS))('erases rows in compact(), or reports a reader, with %s', async (_name, driver) => {
   const root = tempDirectory('read-model')

@@ -1,7 +1,9 @@
 import { createRequire } from 'node:module'
 import sqlite from 'node-sqlite3-wasm'
+import { describe } from 'vitest'
 import { HAS_SQLITE } from '../helpers/platform.js'
 import { type Database, readModelSuite } from './read-model-suite.js'
+import { runSuite } from './run-suite.js'
 
 /** For versions of Node.js without node:sqlite. This driver takes parameters as an array. */
 function connectWasm(path: string): Database {
@@ -10,12 +12,18 @@ function connectWasm(path: string): Database {
     exec: sql => database.exec(sql),
     prepare: sql => ({ get: (...values) => database.get(sql, values), run: (...values) => database.run(sql, values) }),
     close: () => database.close(),
+    get isOpen() {
+      return database.isOpen
+    },
     get inTransaction() {
       return database.inTransaction
     },
   }
 }
 
-readModelSuite(
-  HAS_SQLITE ? path => new (createRequire(import.meta.url)('node:sqlite').DatabaseSync)(path) : connectWasm,
-)
+const connectBuiltIn = (path: string): Database =>
+  new (createRequire(import.meta.url)('node:sqlite').DatabaseSync)(path)
+
+readModelSuite(HAS_SQLITE ? connectBuiltIn : connectWasm)
+describe.runIf(HAS_SQLITE)('run() with node:sqlite', () => runSuite(connectBuiltIn))
+describe('run() with node-sqlite3-wasm', () => runSuite(connectWasm))

@@ -1,0 +1,224 @@
+// What a read model's run() adds to project(), for one driver. project.test.ts covers what the two share.
+import { once } from 'node:events'
+import { copyFileSync, rmSync, statSync, truncateSync } from 'node:fs'
+import { join } from 'node:path'
+import { pipeline } from 'node:stream/promises'
+import { afterEach, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
+import { followWal, health, json, type Wal } from '../../src/index.js'
+import { shareWal } from '../../src/shared/index.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { systemClock } from '../../src/util/clock.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+import { directory, type LogOptions, openLog } from '../helpers/open-log.js'
+import { CAN_SHARE } from '../helpers/platform.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
+import { until, walError } from '../helpers/waiting.js'
+import { type Database, sumsIn } from './read-model-suite.js'
+
+const encoding = json<number>()
+const fill = (wal: Pick<Wal<number>, 'appendBatch'>, count: number, key = 'k') =>
+  wal.appendBatch(new Array<number>(count).fill(1), { key })
+const ask = (database: Database, sql: string) => Object.values(database.prepare(sql).get() as object)[0]
+
+export function runSuite(connect: (path: string) => Database): void {
+  let root: string
+  let cleanups: (() => unknown)[]
+  beforeEach(() => {
+    root = tempDirectory('read-model-run')
+    cleanups = []
+  })
+  afterEach(async () => {
+    // The logs were opened first, and closing them ends the runs.
+    for (const cleanup of cleanups)
+      await Promise.resolve()
+        .then(cleanup)
+        .catch(() => undefined)
+    rmSync(root, { recursive: true, force: true })
+  })
+
+  async function open(options: LogOptions = {}, fs = new SimulatedFileSystem()) {
+    const wal = await openLog(fs, { ...options, encoding })
+    cleanups.unshift(() => wal.close())
+    return wal
+  }
+
+  /** Exclusive locking lets the WebAssembly driver use WAL mode, for which it has no shared memory. */
+  function openDatabase(pragmas = '', file = 'view.db') {
+    const database = connect(join(root, file))
+    cleanups.push(() => database.close())
+    database.exec(`PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; ${pragmas}`)
+    return database
+  }
+
+  /** A database that knows how much of its write-ahead log SQLite has synced. */
+  function withPowerLoss() {
+    const real = openDatabase('PRAGMA wal_autocheckpoint = 0')
+    const size = () => statSync(join(root, 'view.db-wal'), { throwIfNoEntry: false })?.size ?? 0
+    const syncedSizes: number[] = []
+    function exec(sql: string) {
+      const before = size()
+      real.exec(sql)
+      if (sql === 'COMMIT' && size() > before && ask(real, 'PRAGMA synchronous') >= 2) syncedSizes.push(size())
+    }
+    function afterPowerLoss() {
+      for (const suffix of ['', '-wal']) copyFileSync(join(root, `view.db${suffix}`), join(root, `lost.db${suffix}`))
+      truncateSync(join(root, 'lost.db-wal'), syncedSizes.at(-1) ?? 0)
+      return openDatabase('', 'lost.db')
+    }
+    return { database: { exec, prepare: (sql: string) => real.prepare(sql), close() {} }, syncedSizes, afterPowerLoss }
+  }
+
+  it('applies each entry once beside catchUp(), and reports the position', async () => {
+    const wal = await open()
+    const { run, current, stored, readPosition } = sumsIn(openDatabase(), wal)
+    expect(readPosition()).toBeNull()
+    const running = run('sums')
+    for (let i = 1; i <= 10; i++) {
+      await fill(wal, 2, i === 10 ? 'other' : 'k')
+      if (i % 2) expect(await current()).toBe(2 * i)
+    }
+    await wal.waitForProcessed('sums', 20)
+    expect([stored(), readPosition()]).toEqual([18, await wal.entryId(20)])
+    await walError(run('sums'), 'WAL_CONSUMER_ACTIVE')
+    await Promise.all([wal.close(), running])
+  })
+
+  it.each(['run', 'catchUp'])('lets retention delete only what survives power loss, after %s()', async first => {
+    const wal = await open({ retention: { deleteConsumed: true, holdForConsumers: ['sums'] } })
+    const { database, afterPowerLoss } = withPowerLoss()
+    const model = sumsIn(database, wal)
+    for (let i = 0; i < 3; i++) await fill(wal, 10).then(() => wal.rotate())
+    if (first === 'catchUp') await model.catchUp()
+    const running = model.run('sums')
+    await until(() => wal.firstIndex === 31)
+    await fill(wal, 5)
+    await model.catchUp()
+
+    expect(await sumsIn(afterPowerLoss(), wal).current()).toBe(35)
+    await Promise.all([wal.close(), running])
+  })
+
+  it('syncs for each stored checkpoint, and not for each commit', async () => {
+    const wal = await open({ clock: new ManualClock() })
+    const { database, syncedSizes } = withPowerLoss()
+    const running = sumsIn(database, wal).run('sums')
+    for (let i = 1; i <= 20; i++) await fill(wal, 1).then(() => wal.waitForProcessed('sums', i))
+    expect(syncedSizes).toHaveLength(0)
+    await Promise.all([wal.close(), running])
+    expect([syncedSizes.length, ask(database, 'PRAGMA synchronous')]).toEqual([1, 1])
+  })
+
+  it('names a failing entry, holds a full log for it, and continues once it passes', async () => {
+    const wal = await open({ retention: { maxBytes: 512 << 10, holdForConsumers: ['sums'] } })
+    let bad = 701
+    const { run, stored } = sumsIn(openDatabase(), wal, { afterApply: index => index === bad && expect.fail('bad') })
+    const running = run('sums', { stallTimeoutMs: 1 })
+    const paused = once(wal, 'pause')
+    const importing = pipeline(Array(4000).fill(1), wal.writable({ key: 'k'.repeat(200) }))
+    await paused
+    await until(() => health(wal).reasons.some(reason => reason.includes('(entry 701)')))
+    expect([stored('k'.repeat(200)), wal.firstIndex <= 701]).toEqual([700, true])
+
+    bad = 0
+    await importing
+    await wal.waitForProcessed('sums', 4000)
+    expect(stored('k'.repeat(200))).toBe(4000)
+    await Promise.all([wal.close(), running])
+  })
+
+  it('ends a transaction with the first batch after 50 ms, and lets the event loop run before the next', async () => {
+    const wal = await open()
+    await Promise.all(Array.from({ length: 10 }, () => fill(wal, 3)))
+    let now = 0
+    const monotonic = vi.spyOn(systemClock, 'monotonic').mockImplementation(() => now)
+    onTestFinished(() => monotonic.mockRestore())
+    const seen = new Set<number>()
+    const { run, stored } = sumsIn(openDatabase(), wal, { afterApply: () => (now += 10) })
+    const running = run('sums')
+    await until(() => seen.add(stored()).has(30))
+    expect([...seen]).toEqual([0, 6, 12, 18, 24, 30])
+    await Promise.all([wal.close(), running])
+  })
+
+  it.each(['an entry', 'an abort', 'the close of the log'])(
+    'loses nothing if the database is closed before %s',
+    async next => {
+      const fs = new SimulatedFileSystem()
+      const wal = await open({ clock: new ManualClock() }, fs)
+      const database = openDatabase()
+      const stopping = new AbortController()
+      const running = walError(sumsIn(database, wal).run('sums', { signal: stopping.signal }), 'WAL_CLOSED')
+      await fill(wal, 2).then(() => wal.waitForProcessed('sums', 2))
+      database.close()
+
+      if (next === 'an entry') await fill(wal, 1)
+      else if (next === 'an abort') stopping.abort()
+      else await walError(wal.close(), 'WAL_CLOSED')
+      expect((await running).message).toMatch(/not open. Nothing is lost/)
+      if (next !== 'the close of the log') await wal.close()
+
+      const reopened = await open({}, fs)
+      expect(reopened.consumers()[0]?.checkpointIndex ?? 0).toBe(0)
+      expect(await sumsIn(openDatabase(), reopened).current()).toBe(reopened.lastIndex)
+    },
+  )
+
+  it('leaves the database alone once it has settled', async () => {
+    const wal = await open()
+    const database = openDatabase()
+    const stopping = new AbortController()
+    const running = sumsIn(database, wal).run('sums', { signal: stopping.signal })
+    await fill(wal, 2).then(() => wal.waitForProcessed('sums', 2))
+    stopping.abort()
+    await running
+    database.close()
+    wal.consumer('sums').seek(1)
+    await wal.close()
+  })
+
+  it('rejects what no retry can mend', async () => {
+    const wal = await open()
+    await fill(wal, 1)
+    const database = openDatabase()
+    for (const options of [{ afterApply: async () => {} }, { apply: async () => {} }])
+      await expect(sumsIn(database, wal, options).run('sums')).rejects.toThrow(/must be synchronous/)
+    expect(await sumsIn(database, wal).current()).toBe(1)
+    await walError(sumsIn(database, wal, { keyPrefix: 'other' }).run('sums'), 'WAL_MISMATCH')
+
+    await wal.truncateAfter(0)
+    expect((await walError(sumsIn(database, wal).run('sums'), 'WAL_TRUNCATED')).message).toMatch(/new database file/)
+  })
+
+  it.each(['synchronous = OFF', 'journal_mode = OFF', 'journal_mode = MEMORY'])('refuses %s', async pragma => {
+    const wal = await open()
+    const database = openDatabase(`PRAGMA ${pragma}`)
+    // Some drivers ignore this mode, because they open SQLite in its defensive mode.
+    if (pragma.endsWith('mode = OFF') && ask(database, 'PRAGMA journal_mode') !== 'off') return
+    const { message } = await walError(sumsIn(database, wal).run('sums'), 'WAL_INVALID_OPTION')
+    expect([message, wal.consumers()]).toEqual([expect.stringContaining(pragma), []])
+  })
+
+  it('refuses an invalid name and an unknown option', async () => {
+    const { run } = sumsIn(openDatabase(), await open())
+    await expect(run('a/b')).rejects.toThrow(/'name' of run\(\)/)
+    await walError(run('sums', { onError: 'skip' } as never), 'WAL_INVALID_OPTION')
+  })
+
+  it('refuses a follower', async () => {
+    const fileSystem = new SimulatedFileSystem()
+    await open({}, fileSystem)
+    await using follower = await followWal(directory, { fileSystem, encoding })
+    const { message } = await walError(sumsIn(openDatabase(), follower).run('sums'), 'WAL_UNSUPPORTED')
+    expect(message).toMatch(/On a follower, call catchUp\(\)/)
+  })
+
+  it.runIf(CAN_SHARE)('refuses a shared log, and runs in its onOwner', async () => {
+    const database = openDatabase()
+    const onOwner = (owned: Wal<number>, signal: AbortSignal) => sumsIn(database, owned).run('sums', { signal })
+    await using wal = await shareWal(join(root, 'log'), { encoding, onOwner })
+    const model = sumsIn(database, wal)
+    expect((await walError(model.run('sums'), 'WAL_UNSUPPORTED')).message).toMatch(/in onOwner/)
+    await fill(wal, 3).then(() => wal.waitForProcessed('sums', 3))
+    expect(model.stored()).toBe(3)
+  })
+}
