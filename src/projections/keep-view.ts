@@ -30,7 +30,7 @@ export async function keepView<T>(
   const runOptions: RunOptions<T> = {
     ...{ signal, handlerTimeoutMs, chunkMaxEntries, chunkMaxBytes, retry, [RUN_HOOKS]: hooks },
     wholeBatches: true,
-    onError: error => run!.onError(error),
+    onError: (error, _entries, { attempt }) => run!.onError(error, attempt),
   }
 
   try {

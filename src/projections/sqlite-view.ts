@@ -23,6 +23,8 @@ export function sqliteView<T>(tables: SqliteTables<T>, name: string): View<T> {
 
   return {
     call: 'run()',
+    // SQLite has no rate limit, so the search for a bad entry need not wait.
+    attemptsPerSize: 1,
     readPosition: () => ifOpen(() => tables.position()),
 
     async apply(entries, { signal, entryId }, call) {
