@@ -65,8 +65,9 @@ describe.each(LIMITS)('behind $name', ({ create, share }) => {
     await until(() => view.indexes.length === TOTAL || sizes().length > 40)
     await run.stop()
     expect(view.indexes.length).toBe(TOTAL)
-    // A chunk also ends where a read of the log does, which adds a few.
-    expect(sizes().length).toBeLessThanOrEqual(TOTAL / (share * CHUNK) + 2)
+    // A chunk also ends where a read of the log does, which adds a few. A slower limit also halves the rest at the end.
+    const extra = share === 1 ? 2 : 3 + Math.log2(CHUNK)
+    expect(sizes().length).toBeLessThanOrEqual(TOTAL / (share * CHUNK) + extra)
   })
 
   it('stops before a bad entry, names it, and returns to large transactions once it passes', async () => {
