@@ -4,7 +4,7 @@
 // - A run needs room for one more copy of the live data, so do not wait until the disk is full.
 // - Do not combine it with `retention` or your own truncateBefore(). In a shared log, call it in `onOwner`.
 // - It moves nothing while the oldest key is too busy to fold, or a consumer or shipper lags far behind. It does not
-//   wait for followers or a readModel(), which fail with WAL_TRUNCATED if they still need the old entries.
+//   wait for followers or a readModel() without run(), which fail with WAL_TRUNCATED if they need the old entries.
 // - A deleted key is forgotten, so its version returns to 0.
 import type { Entry, EntryInput, Wal, WalError } from 'walrus-wal'
 
