@@ -145,7 +145,7 @@ const CALLS: Call<Wal<string>>[] = [
     prepare:
       ({ wal, signal }) =>
       () =>
-        finished(wal.readable({ signal }).resume()),
+        finished((wal.readable({ signal }) as Readable).resume()),
   },
   {
     name: 'observe()',
