@@ -15,7 +15,8 @@ export interface KeyPage {
 
 /** Lists one page of keys in sorted order. An empty `after` starts at the first key. */
 export async function listKeys(reader: WalReader<unknown>, prefix: string, after: string): Promise<KeyPage> {
-  const names = await reader.keys({ keyPrefix: prefix, after: after || undefined, limit: PAGE_KEYS + 1 }).toArray()
+  const scope = prefix === '' ? {} : { keyPrefix: prefix }
+  const names = await reader.keys({ ...scope, after: after || undefined, limit: PAGE_KEYS + 1 }).toArray()
   const keys: KeyRow[] = []
   for (const key of names.slice(0, PAGE_KEYS)) {
     try {

@@ -1,4 +1,13 @@
-import { checkOptions, integerOf, type OptionRule, rules, show, wrongType } from '../core/validate.js'
+import {
+  asScope,
+  checkOptions,
+  integerOf,
+  invalidOption,
+  type OptionRule,
+  rules,
+  show,
+  wrongType,
+} from '../core/validate.js'
 import { isPlainObject } from '../util/plain-object.js'
 import type { KeyRange } from './types.js'
 
@@ -26,7 +35,15 @@ const limit: OptionRule = {
   isType: count.isType,
   isValid: value => value === Infinity || count.isValid!(value),
 }
-const rangeRules = { prefix: bound, gt: bound, gte: bound, lt: bound, lte: bound, reverse: rules.boolean, limit }
+const rangeRules = {
+  prefix: /* @__PURE__ */ asScope(bound),
+  gt: bound,
+  gte: bound,
+  lt: bound,
+  lte: bound,
+  reverse: rules.boolean,
+  limit,
+}
 
 /** What entries() reads without an argument. A sweep in the order of insertion is faster, and needs nothing sorted. */
 const EVERYTHING: Query = { start: '', end: undefined, reverse: false, limit: Infinity, isUnordered: true }
@@ -36,9 +53,14 @@ export function checkStateKey(key: string): string {
   throw wrongType(`A key of a state store must be a string, got ${show(key)}`)
 }
 
-/** Validates the argument of keys() or entries(). */
-export function toQuery(call: string, range: string | KeyRange | undefined): Query {
-  if (range === undefined) return EVERYTHING
+/** Those of keys() and entries(). An undefined one is refused, so that a missing id cannot select everyone's keys. */
+export type RangeArguments = [range?: string | KeyRange]
+
+export function toQuery(call: string, ...args: RangeArguments): Query {
+  if (args.length === 0) return call === 'keys()' ? toQuery(call, '') : EVERYTHING
+  const [range] = args
+  if (range === undefined)
+    throw invalidOption(`The prefix of ${call} is undefined. Pass a string, or omit the argument to read every key`)
   if (typeof range === 'string') return { start: range, end: endOf(range), reverse: false, limit: Infinity }
   if (!isPlainObject(range)) throw wrongType(`${call} takes a prefix or a range, got ${show(range)}`)
   checkOptions(call, range, rangeRules)

@@ -18,7 +18,7 @@ it('reads ranges of the latest and of the committed state like a sorted array', 
   const key = fc.string({ unit: fc.constantFrom('a', 'b', '/', '\0', '\uffff'), maxLength: 2 })
   const sometimes = <T>(value: fc.Arbitrary<T>) => fc.oneof(fc.constant(undefined), fc.constant(undefined), value)
   const bound = sometimes(key)
-  const bounds = { prefix: bound, gt: bound, gte: bound, lt: bound, lte: bound }
+  const bounds = { prefix: bound.map(prefix => prefix ?? ''), gt: bound, gte: bound, lt: bound, lte: bound }
   const range = fc.record({ ...bounds, reverse: fc.boolean(), limit: sometimes(fc.nat(3)) })
   const steps = fc.array(fc.tuple(key, fc.option(fc.nat(), { nil: undefined, freq: 3 }), range), { size: 'medium' })
 
@@ -36,7 +36,7 @@ it('reads ranges of the latest and of the committed state like a sorted array', 
         else latest.set(key, value)
         expect(state.entries(toQuery('', range))).toEqual(select(latest, range))
         expect(state.committedEntries(toQuery('', range))).toEqual(select(committed, range))
-        expect(state.committedEntries(toQuery('', undefined)).sort()).toEqual([...committed].sort())
+        expect(state.committedEntries(toQuery('')).sort()).toEqual([...committed].sort())
         expect(state.getCommitted(key)?.value).toBe(committed.get(key))
       }
     }
@@ -138,4 +138,16 @@ it('refuses a number as a bound, an unknown option and a fraction as the limit',
       store.update(tx => tx.keys(range)),
       'WAL_INVALID_OPTION',
     )
+})
+
+it.each([undefined, { prefix: undefined }])('refuses the undefined prefix in %o', async range => {
+  const { store } = await setUp()
+  for (const call of ['keys', 'entries'] as const) {
+    expect(() => store[call](range)).toThrow(expect.objectContaining({ code: 'WAL_INVALID_OPTION' }))
+    await walError(
+      store.update(tx => tx[call](range)),
+      'WAL_INVALID_OPTION',
+    )
+    expect(store[call]()).toEqual([])
+  }
 })

@@ -110,7 +110,8 @@ export interface ReadableWal<out T> extends AsyncDisposable {
    * Yields the keys that have committed, retained entries and are not deleted, sorted like `Array.prototype.sort()`. It
    * reads the entire key index, yielding to the event loop, and holds its result in memory. To page, set `limit` and
    * pass the last key of the previous page as `after` (exclusive). Each page reads the index again, so to visit many
-   * keys, iterate over one call. Fails like `version()`, and with `WAL_INVALID_OPTION` for `keyPrefix: undefined`.
+   * keys, iterate over one call. Fails like `version()`, and with `WAL_INVALID_OPTION` for a `keyPrefix` that is
+   * empty or undefined, so that a missing id cannot list everyone's keys.
    */
   keys(options?: { keyPrefix?: string; after?: string | undefined; limit?: number | undefined }): KeyIterator
   /** Resolves with the last committed sequence of a producer, or undefined if it has none. Fails like `version()`. */
