@@ -3,7 +3,7 @@
 import { isUtf8 } from 'node:buffer'
 import { inspect } from 'node:util'
 import { decodeData } from '../codec/encodings/encoding.js'
-import { jsonLoss } from '../codec/encodings/json-loss.js'
+import { stringifyChecked } from '../codec/encodings/json-loss.js'
 import type { AllFields } from '../core/entry.js'
 import type { Encoding, Entry, EntryMetadata } from '../core/types/entries.js'
 
@@ -39,9 +39,9 @@ export function payloadText(entry: Entry<Buffer>, encoding: PayloadEncoding): Pa
 
 function fitsJson(value: unknown): boolean {
   try {
-    return JSON.stringify(value) !== undefined && jsonLoss(value) === undefined
+    return stringifyChecked(value) !== undefined
   } catch {
-    return false // A cycle or a bigint.
+    return false // JSON would change the value, or it has a cycle or a bigint.
   }
 }
 

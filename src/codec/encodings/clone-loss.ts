@@ -1,5 +1,6 @@
 import { collectionMembers } from '../../core/depth.js'
 import { builtin, types } from '../../util/builtins.js'
+import { isPlainData } from '../../util/plain-object.js'
 
 /** The names that survive cloning, from StructuredSerializeInternal in the HTML standard. Any other becomes 'Error'. */
 const ERROR_NAMES = ['Error', 'EvalError', 'RangeError', 'ReferenceError', 'SyntaxError', 'TypeError', 'URIError']
@@ -16,6 +17,23 @@ export function clonedMembers(value: object): Iterable<unknown> | undefined {
   if (loss !== undefined) throw new Error(loss)
   if (types.isNativeError(value)) return [value.cause]
   return isBuiltInType(value) ? collectionMembers(value) : Object.values(value)
+}
+
+/** Like clonedMembers(), but also throws for an object that would lose its class. Private fields cannot be detected. */
+export function plainMembers(value: object): Iterable<unknown> | undefined {
+  if (keepsClass(value)) return clonedMembers(value)
+  throw new Error(
+    `An instance of ${className(value)} would be loaded without its class and its #private fields. Convert it to plain objects, arrays, Maps and Sets before save(), and rebuild it after load(). Or pass snapshotStore() an encoding that does both`,
+  )
+}
+
+/** It compares names, because values can come from another realm. A subclass inherits the tag, but not the name. */
+function keepsClass(value: object): boolean {
+  if (isPlainData(value)) return true
+  const name = className(value)
+  if (types.isNativeError(value)) return ERROR_NAMES.includes(name)
+  if (types.isUint8Array(value) && name === 'Buffer') return true
+  return isBuiltInType(value) && Object.prototype.toString.call(value) === `[object ${name}]`
 }
 
 /** Whether V8 stores the internal content of the object, and none of its properties. */
@@ -67,5 +85,5 @@ function describeDropped(value: object, names: string[]): string | undefined {
 }
 
 function className(value: object): string {
-  return value.constructor?.name ?? 'a class'
+  return value.constructor?.name || 'a class'
 }
