@@ -10,15 +10,15 @@ type Runtime = 'Node.js' | 'Bun'
 
 const v8 = builtin('v8')
 const { serialize, deserialize } = v8
-const BUN_HEADER = Buffer.of(14, 0, 0, 0)
+const BUN_HEADERS = { 'its version': Buffer.of(14, 0, 0, 0), 'its envelope': Buffer.from('\xffBUN\x01', 'latin1') }
 const value = new Map([['tea', 1]])
 const refusal = { code: 'WAL_MISMATCH', message: expect.stringMatching(/runtime.*Bun.*json\(\)/) }
 
-function switchTo(runtime: Runtime): void {
+function switchTo(runtime: Runtime, header = BUN_HEADERS['its version']): void {
   vi.restoreAllMocks()
   if (runtime === 'Node.js') return
-  vi.spyOn(v8, 'serialize').mockImplementation(data => Buffer.concat([BUN_HEADER, serialize(data)]))
-  vi.spyOn(v8, 'deserialize').mockImplementation(bytes => deserialize((bytes as Buffer).subarray(BUN_HEADER.length)))
+  vi.spyOn(v8, 'serialize').mockImplementation(data => Buffer.concat([header, serialize(data)]))
+  vi.spyOn(v8, 'deserialize').mockImplementation(bytes => deserialize((bytes as Buffer).subarray(header.length)))
   onTestFinished(() => switchTo('Node.js'))
 }
 
@@ -63,9 +63,9 @@ describe.each<[Runtime, Runtime, string]>([
   })
 })
 
-describe("what Bun has written under the name 'structured'", () => {
+describe.each(Object.entries(BUN_HEADERS))("what Bun has written after %s, and named 'structured'", (_, header) => {
   function writeEarlier() {
-    switchTo('Bun')
+    switchTo('Bun', header)
     return write({ ...structured(), name: 'structured' })
   }
 

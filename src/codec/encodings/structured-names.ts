@@ -5,12 +5,14 @@ export const BUN_NAME = 'structured-bun'
 
 /** V8's format starts with this tag. Bun's starts with its version, as a little-endian u32. */
 const V8_VERSION_TAG = 0xff
+/** Bun 1.5 puts this first if the value contains a Buffer. See findings/bun-v8-serialize-format.sh. */
+const BUN_ENVELOPE = '\xffBUN'
 
 export const OTHER_RUNTIME =
   'structured() stores the format of the runtime, and that of Bun differs from that of Node.js and Deno. Use the runtime that wrote the data. To be able to switch, store it with json()'
 
-export function nameOfFormat(serialized: Uint8Array): string {
-  return serialized[0] === V8_VERSION_TAG ? V8_NAME : BUN_NAME
+export function nameOfFormat(serialized: Buffer): string {
+  return serialized[0] === V8_VERSION_TAG && !hasBunEnvelope(serialized) ? V8_NAME : BUN_NAME
 }
 
 export function isStructured(name: string): boolean {
@@ -24,5 +26,11 @@ export function runtimeAdvice(stored: string, own: string): string | undefined {
 
 /** Whether data named `stored` is that of the encoding `own`, from when Bun's format was still named like V8's. */
 export function hasEarlierName(stored: string, own: string, payload: Buffer): boolean {
-  return stored === V8_NAME && own === BUN_NAME && payload.length >= 4 && payload.readUInt32LE(0) < V8_VERSION_TAG
+  if (stored !== V8_NAME || own !== BUN_NAME) return false
+  // Not being V8's format proves nothing, because another encoding may wrap structured() and keep its name.
+  return hasBunEnvelope(payload) || (payload.length >= 4 && payload.readUInt32LE(0) < V8_VERSION_TAG)
+}
+
+function hasBunEnvelope(serialized: Buffer): boolean {
+  return serialized.toString('latin1', 0, BUN_ENVELOPE.length) === BUN_ENVELOPE
 }
