@@ -7,7 +7,7 @@ import { CAN_SHARE } from '../helpers/platform.js'
 import { sharedFixture } from '../shared/helpers.js'
 
 const ROWS = 200
-const highWaterMark = 20_000
+const highWaterMark = 100_000
 
 /** Pipes three synchronous sources at once. Each must have a share of the first half of the log. */
 async function expectTurns(wal: Pick<Wal<string>, 'writable' | 'replay'>): Promise<void> {
