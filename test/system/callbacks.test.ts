@@ -64,7 +64,10 @@ const newSnapshots = (encoding?: Encoding<unknown>, fileSystem = new SimulatedFi
   snapshotStore('/snapshots', { encoding, fileSystem })
 
 /** The driver's answers do not matter here, and Node.js 20 has no SQLite. */
-const database = { exec: ignore, prepare: () => ({ get: ignore, run: ignore }) }
+const database = {
+  exec: ignore,
+  prepare: (sql: string) => ({ get: () => (sql.startsWith('PRAGMA') ? {} : undefined), run: ignore }),
+}
 
 type Routes = Record<string, () => Promise<unknown>>
 
@@ -107,6 +110,7 @@ function decodes(encoding: Encoding<unknown>): Routes {
     'getSync()': async () => (await log()).getSync(1),
     'project()': async () => projection(await log(), {}),
     'readModel()': async () => readModel(await log(), { database, apply: forbidden }).catchUp(),
+    'run() of a read model': async () => readModel(await log(), { database, apply: forbidden }).run('view'),
     'aggregates()': async () => aggregates(await log(), { initial: () => 0, evolve: forbidden as never }).load('k'),
     'copyWal()': async () => copyWal(await log(), await emptyLog()),
     async 'load() of a snapshot'() {
@@ -172,10 +176,15 @@ const SYNCHRONOUS: Record<string, Routes> = {
   initial: { 'aggregates()': async () => aggregates(await filledLog(), { ...counter, initial: rejecting }).load('k') },
   evolve: { 'aggregates()': async () => aggregates(await filledLog(), { ...counter, evolve: rejecting }).load('k') },
   decide: { 'update()': async () => aggregates(await filledLog(), counter).update('k', rejecting) },
-  apply: { 'readModel()': async () => readModel(await filledLog(), { database, apply: rejecting }).catchUp() },
+  apply: {
+    'readModel()': async () => readModel(await filledLog(), { database, apply: rejecting }).catchUp(),
+    'run() of a read model': async () => readModel(await filledLog(), { database, apply: rejecting }).run('view'),
+  },
   onDelete: {
     'readModel()': async () =>
       readModel(await withDeletion(), { database, apply: ignore, onDelete: rejecting }).catchUp(),
+    'run() of a read model': async () =>
+      readModel(await withDeletion(), { database, apply: ignore, onDelete: rejecting }).run('view'),
     'process() with onError': async () =>
       (await newStore()).process(await withDeletion(), 'c', ignore, { onDelete: rejecting, onError: forbidden }),
   },

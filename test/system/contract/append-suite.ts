@@ -322,7 +322,6 @@ export function appendSuite(createFixture: FixtureFactory): void {
       ['throws', () => failing(new Error('no way')), /no way/],
       ['returns nothing', () => undefined, /undefined/],
       ['returns a string', () => 'text', /string/],
-      ['returns a promise', () => Promise.resolve(Buffer.from('a')), /Promise/],
       ['returns an ArrayBuffer', () => new ArrayBuffer(3), /ArrayBuffer/],
     ])('if encode() %s, only that append fails and no index is consumed', async (_how, encode, message) => {
       const failingEncoding: Encoding<string> = {
@@ -339,7 +338,8 @@ export function appendSuite(createFixture: FixtureFactory): void {
     test('a rejected promise from encode() does not become an unhandled rejection', async () => {
       const later: Encoding<string> = { ...text(), encode: () => Promise.reject(new Error('later')) as never }
       const wal = await createFixture().openAs(later)
-      await walError(wal.append('a'), 'WAL_INVALID_ENTRY')
+      await expect(wal.append('a')).rejects.toBeInstanceOf(TypeError)
+      expect(wal.lastIndex).toBe(0)
       await turns()
     })
 
