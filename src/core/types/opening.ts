@@ -188,7 +188,10 @@ export interface Logger {
 
 /** Options for `followWal()`. */
 export interface FollowOptions {
-  /** Milliseconds between polls of the watermark file if the file system delivers no change events. Default: 25. */
+  /**
+   * Milliseconds between polls of the watermark file if the file system delivers no change events. Default: 25.
+   * On a local Linux file system, a quiet log is polled at most once a second.
+   */
   pollIntervalMs?: number | undefined
   /** Memory budget for read caches, in bytes. Default: 36 MiB. */
   readCacheBytes?: number | undefined
