@@ -1,9 +1,12 @@
+import { currentToken } from './token.js'
+
 type Params = Record<string, string | number>
 
 /** Calls the server and rejects with its error message and code. URLs are relative, so that any mount path works. */
 export async function request<T>(method: string, path: string, params: Params = {}, signal?: AbortSignal): Promise<T> {
   const query = new URLSearchParams(Object.entries(params).map(([name, value]) => [name, String(value)]))
-  const headers = { 'x-walrus-inspector': '1' }
+  // An Authorization header would replace the credentials for a proxy in front of the server.
+  const headers = { 'x-walrus-inspector': currentToken() ?? '1' }
   const response = await fetch(`api/${path}?${query}`, { method, headers, ...(signal && { signal }) })
   const body = await response.json().catch(() => undefined)
   signal?.throwIfAborted()

@@ -36,7 +36,7 @@ export interface Inspector {
   close(): void
 }
 
-export type Handler = (request: HttpRequest, base: string) => Promise<HttpResponse>
+export type Handler = (request: HttpRequest) => Promise<HttpResponse>
 
 type HandlerArguments = [
   IncomingMessage | FastifyLike['request'] | HonoLike,
@@ -78,10 +78,10 @@ async function handleNode(
   try {
     const header = (name: string) => request.headers[name]?.toString()
     const common = { method: request.method ?? 'GET', header, remoteAddress: request.socket.remoteAddress }
-    const { status, headers, body } = await handle(
-      { ...common, ...parseUrl(request.originalUrl ?? request.url ?? '/', base) },
-      withSlash(base),
-    )
+    const { status, headers, body } = await handle({
+      ...common,
+      ...parseUrl(request.originalUrl ?? request.url ?? '/', base),
+    })
     // The host may have answered in the meantime, for example with a timeout.
     if (response.headersSent) return
     response.writeHead(status, { ...headers, 'content-length': Buffer.byteLength(body) })
@@ -103,10 +103,7 @@ export async function handleWeb(
     const { incoming } = (env ?? {}) as { incoming?: IncomingMessage }
     const header = (name: string) => request.headers.get(name) ?? (name === 'host' ? url.host : undefined)
     const common = { method: request.method, header, remoteAddress: incoming?.socket?.remoteAddress }
-    const { status, headers, body } = await handle(
-      { ...common, ...parseUrl(url.pathname + url.search, base) },
-      withSlash(base),
-    )
+    const { status, headers, body } = await handle({ ...common, ...parseUrl(url.pathname + url.search, base) })
     return new Response(request.method === 'HEAD' ? null : (body as ConstructorParameters<typeof Response>[0]), {
       status,
       headers,

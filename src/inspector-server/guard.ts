@@ -1,10 +1,11 @@
 import { createHash, timingSafeEqual } from 'node:crypto'
+import { isAsset } from './assets.js'
 import { HttpError, type HttpRequest } from './http.js'
 import type { InspectorOptions } from './options.js'
 
 const LOOPBACK_HOSTS = ['localhost', '127.0.0.1', '[::1]']
-/** CSRF protection: other sites cannot set a custom header without a CORS preflight. */
-const CSRF_HEADER = 'x-walrus-inspector'
+/** The page sends its token in this header. It also prevents CSRF: other sites cannot set it without a CORS preflight. */
+const PAGE_HEADER = 'x-walrus-inspector'
 
 /** Checks the client address, Host header, token and origin of each request. */
 export class Guard {
@@ -27,20 +28,11 @@ export class Guard {
         'The inspector accepts only loopback connections. Set the remote option to allow others.',
       )
     this.#checkHost(request)
-    if (!this.#hasToken(request))
-      throw new HttpError(401, 'Missing or invalid token. Open the URL with ?token=… that walrus-wal inspect printed.')
+    // The page's files are the same for every log, and a browser has no token to send when it reloads them.
+    const isPage = isAsset(request.path)
+    if (!isPage && !this.#hasToken(request))
+      throw new HttpError(401, 'Missing or invalid token. Open the URL with the token that was printed at the start.')
     if (request.method !== 'GET' && request.method !== 'HEAD') this.#checkOrigin(request)
-  }
-
-  /** Returns a session cookie if the URL contains the token. */
-  cookieFor({ query }: HttpRequest, path: string): string | undefined {
-    if (this.#token === undefined || query.get('token') !== this.#token) return undefined
-    return `${this.#cookieName}=${this.#token}; Path=${path}; HttpOnly; SameSite=Strict`
-  }
-
-  /** Cookies are shared across ports, so the name depends on the token. */
-  get #cookieName(): string {
-    return `walrus-${digest(this.#token!).toString('hex').slice(0, 8)}`
   }
 
   #checkHost(request: HttpRequest): void {
@@ -54,8 +46,7 @@ export class Guard {
     if (token === undefined) return true
     const { query } = request
     const bearer = /^Bearer (.*)$/i.exec(request.header('authorization') ?? '')?.[1]
-    const cookie = readCookie(request.header('cookie') ?? '', this.#cookieName)
-    return [query.get('token'), bearer, cookie].some(
+    return [query.get('token'), bearer, request.header(PAGE_HEADER)].some(
       candidate => candidate != null && constantTimeEqual(candidate, token),
     )
   }
@@ -63,8 +54,8 @@ export class Guard {
   #checkOrigin(request: HttpRequest): void {
     const origin = request.header('origin')
     const isSameOrigin = origin === undefined || origin.replace(/^https?:\/\//, '') === request.header('host')
-    if (request.header(CSRF_HEADER) === undefined || !isSameOrigin)
-      throw new HttpError(403, `This request must come from the same origin and include the ${CSRF_HEADER} header.`)
+    if (request.header(PAGE_HEADER) === undefined || !isSameOrigin)
+      throw new HttpError(403, `This request must come from the same origin and include the ${PAGE_HEADER} header.`)
   }
 }
 
@@ -74,11 +65,6 @@ function withoutPort(host: string): string {
 
 function isLoopback(address: string): boolean {
   return address === '::1' || /^(::ffff:)?127\.\d+\.\d+\.\d+$/.test(address)
-}
-
-function readCookie(header: string, name: string): string | undefined {
-  const pairs = header.split(';').map(pair => pair.trim())
-  return pairs.find(pair => pair.startsWith(`${name}=`))?.slice(name.length + 1)
 }
 
 /** Compares digests because timingSafeEqual() requires inputs of equal length. */

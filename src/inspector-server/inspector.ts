@@ -56,13 +56,13 @@ export function createInspector(log: InspectedLog, options: InspectorOptions): I
     compressedSizes: new CompressedSizes(),
   }
   let isClosed = false
-  const handle = async (request: HttpRequest, base: string): Promise<HttpResponse> => {
+  const handle = async (request: HttpRequest): Promise<HttpResponse> => {
     try {
       guard.authorize(request)
       if (isClosed) throw new HttpError(410, 'The inspector was closed.')
-      return withSecurityHeaders(await dispatch(request, config), guard.cookieFor(request, base))
+      return withSecurityHeaders(await dispatch(request, config))
     } catch (error) {
-      return withSecurityHeaders(errorResponse(error), undefined)
+      return withSecurityHeaders(errorResponse(error))
     }
   }
   const close = () => {
@@ -74,11 +74,8 @@ export function createInspector(log: InspectedLog, options: InspectorOptions): I
   return Object.assign(createHandler(handle, options.path), { token, fetch, close }) as Inspector
 }
 
-function withSecurityHeaders(response: HttpResponse, cookie: string | undefined): HttpResponse {
-  return {
-    ...response,
-    headers: { ...HEADERS, ...response.headers, ...(cookie === undefined ? {} : { 'set-cookie': cookie }) },
-  }
+function withSecurityHeaders(response: HttpResponse): HttpResponse {
+  return { ...response, headers: { ...HEADERS, ...response.headers } }
 }
 
 /** Converts every error to a response, so that the inspector cannot crash the host application. */

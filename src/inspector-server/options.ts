@@ -4,9 +4,9 @@ import { checkOptions, invalidOption, type OptionRule, optionsOf, rules } from '
 
 export interface InspectorOptions {
   /**
-   * Access token of at least 16 characters. Clients send it as `?token=`, which sets a cookie, or as `Authorization:
-   * Bearer`. Default: a random token, available as `inspector.token`. Set to false only if a proxy or middleware
-   * authenticates requests.
+   * Access token of at least 16 characters. Open the page with `#token=`, which reaches no access log. Other clients
+   * send `Authorization: Bearer` or `?token=`. No cookie is used. Default: a random token, available as
+   * `inspector.token`. Set to false only if a proxy or middleware authenticates requests.
    */
   token?: string | false | undefined
   /** Allow seeking consumers. Requires a token. Default: false. */

@@ -32,7 +32,6 @@ const requests = fc.record({
     {
       host: fc.oneof({ arbitrary: fc.constant('localhost'), weight: 4 }, text),
       authorization: fc.oneof(fc.constant(`Bearer ${TOKEN}`), text),
-      cookie: text,
       origin: text,
       'accept-encoding': text,
       'x-walrus-inspector': text,

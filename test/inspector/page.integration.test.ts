@@ -1,6 +1,7 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
+import type { IncomingMessage } from 'node:http'
 import { type Browser, chromium, type Locator, type Page } from 'playwright-core'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { followWal, openWal, text, type Wal, type WalReader } from '../../src/index.js'
@@ -104,6 +105,49 @@ it('restores the search, columns and selection from the URL, and opens a key his
   expect((await download()).lines.map(line => JSON.parse(line).version)).toEqual([1, 2, 3, 4, 5, 6, 7])
   await page.goBack()
   await expectText('range').toMatch(/^5 /)
+})
+
+it('keeps the token through reloads and in new tabs, and sends it in no cookie, URL or Referer', async () => {
+  const wal = await createLog()
+  const token = 'a-fixed-token.of_this~test'
+  const inspector = inspectorFor(wal, { token })
+  const seen: string[] = []
+  const record = ({ url, headers }: IncomingMessage) =>
+    seen.push(JSON.stringify({ url, ...headers, 'x-walrus-inspector': undefined }))
+  const own = await serve(inspector)
+  const neighbor = await serve((_request, response) => response.end('neighbor'))
+  const context = await browser.newContext()
+  onTestFinished(async () => {
+    await context.close()
+    inspector.close()
+    for (const { server } of [own, neighbor]) server.close()
+  })
+  for (const { server } of [own, neighbor]) server.on('request', record)
+
+  page = await context.newPage()
+  await page.goto(own.url)
+  await expectText(page.getByRole('alert')).toContain('Missing or invalid token')
+  await page.goto(`${own.url}#token=${token}`)
+  await expect.poll(() => page.url(), TIMEOUT).toBe(`${own.url}#overview`)
+  await openView('entries')
+  await page.reload()
+  await row(await wal.append('{}')).waitFor()
+
+  const first = page
+  const link = row(300).getByRole('link')
+  ;[page] = await Promise.all([context.waitForEvent('page'), link.click({ button: 'middle' })])
+  await page.bringToFront()
+  await expectText('range').toMatch(/^6 /)
+  await first.close()
+  await page.reload()
+  await expectText('range').toMatch(/^6 /)
+  expect((await download()).lines).toHaveLength(6)
+
+  await page.evaluate(`location.href = '${neighbor.url}'`)
+  await expectText(page.locator('body')).toBe('neighbor')
+  expect(await context.storageState()).toEqual({ cookies: [], origins: [] })
+  expect(await page.evaluate('sessionStorage.length')).toBe(0)
+  expect(seen.filter(request => request.includes(token) || request.includes('cookie'))).toEqual([])
 })
 
 it('searches and pages through keys, and opens a history with the entire key', async () => {

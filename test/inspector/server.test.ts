@@ -55,18 +55,22 @@ function statusFor(headers: Record<string, string>): Promise<number> {
 }
 
 describe('access control', () => {
-  it('requires the token in the URL, a cookie or a bearer header', async () => {
-    expect(inspector.token).toMatch(/^[\w-]{32,}$/)
-    for (const path of ['', 'app.js', 'api/state', 'api/entries?from=1'])
-      expect((await fetch(url + path)).status).toBe(401)
-    expect((await fetch(`${url}?token=${inspector.token}x`)).status).toBe(401)
-    const page = await fetch(`${url}?token=${inspector.token}`)
-    expect(page.status).toBe(200)
-    const cookie = page.headers.get('set-cookie')!
-    expect(cookie).toMatch(/; Path=\/; HttpOnly; SameSite=Strict$/)
-    const seen = await fetch(`${url}api/state`, { headers: { cookie: `a=b; ${cookie.split(';')[0]}` } })
-    expect(seen.status).toBe(200)
-    expect((await fetch(`${url}api/state`, { headers: { cookie: 'walrus=x' } })).status).toBe(401)
+  it("requires the token for everything but the page's files, and sets no cookie", async () => {
+    const token = inspector.token!
+    const statusOf = async (path: string, headers = {}) => {
+      const response = await fetch(url + path, { headers })
+      expect(response.headers.get('set-cookie')).toBeNull()
+      return response.status
+    }
+    expect(token).toMatch(/^[\w-]{32,}$/)
+    for (const path of ['', 'app.js', `?token=${token}`, `api/state?token=${token}`])
+      expect(await statusOf(path)).toBe(200)
+    for (const path of ['api/state', 'api/entries?from=1', 'app.js/../api/state', `api/state?token=${token}x`])
+      expect(await statusOf(path)).toBe(401)
+
+    expect(await statusOf('api/state', bearer())).toBe(200)
+    expect(await statusOf('api/state', { 'x-walrus-inspector': token, authorization: 'Basic YTpi' })).toBe(200)
+    expect(await statusOf('api/state', { 'x-walrus-inspector': '1' })).toBe(401)
   })
 
   it('rejects unknown Host headers', async () => {
