@@ -1,139 +1,145 @@
 /*
  * Decides which stored file a file continues. Its bytes decide, so renames, copies, compression and a move to another
- * machine change nothing. The inode only says which file to compare with.
+ * machine change nothing. The rules, which docs/guides/following-files.md repeats:
+ *
+ * 1. A file that begins with everything stored of another one continues it.
+ * 2. Under 1 KiB, equal bytes prove little. The file must also have the other's inode or name, or be gzip.
+ * 3. If the other file still has all of this one's bytes, this one waits. Once it has settled, a small file is new, an
+ *    equal one is a duplicate, and a shorter one is a copy.
+ * 4. A file that resembles a vanished one without continuing it was edited.
+ * 5. Any other file is new.
+ *
+ * If these do not settle a situation, return a doubt instead of adding a rule.
  */
+import { type Content, contentOf } from './content.js'
+import { copyOf, type Doubt, duplicateOf, editOf, startOf, unterminated } from './doubts.js'
+import { continues, hasAllMarks, headOf, type Inode, isSameFile, marksOf, resembles, windowOf } from './fingerprint.js'
+import type { Place } from './names.js'
+import { FileChanged, HEAD_BYTES, OpenFile, UnreadableFile } from './open-file.js'
+import type { Position } from './positions.js'
 
-import { crc32OfAll } from '../codec/bytes/crc32.js'
-import { builtin } from '../util/builtins.js'
-import { Content, FileChanged, HEAD_BYTES, UnreadableFile } from './content.js'
-import type { Position, Progress } from './positions.js'
-import type { BigIntStats } from './system.js'
-import type { UnreadFile } from './types.js'
-
-/** The bytes before an offset that its `check` covers. */
-export const WINDOW_BYTES = 1024
 /** Unrelated files often share fewer bytes than this: a header, a greeting, or the same small order. */
 export const PROOF_BYTES = 1024
-/** The first lines each have a mark, which tells a shorter file with the same header from a shorter copy. */
-const MARKED_LINES = 16
-const MARK_LENGTH = 4
 
-function hash(data: string | Uint8Array, length: number): string {
-  return builtin('crypto').createHash('sha256').update(data).digest('base64url').slice(0, length)
-}
-
-/** Without the device, whose number can change at a reboot. */
-export const inodeOf = ({ ino, birthtimeNs }: BigIntStats): string => `${ino.toString(36)}.${birthtimeNs.toString(36)}`
-export const checkOf = (window: Uint8Array): number => crc32OfAll(window) & 0xffffff
-export const unrotated = (path: string): string => path.replace(/([._-]\d[\dT:._-]{0,40})?(\.gz)?$/, '')
-/** A hash of the path within the folder, without its rotation suffix. A plus sign follows if it had one. */
-const stemOf = (name: string) => hash(unrotated(name), 8) + (unrotated(name) === name ? '' : '+')
-export const isRotated = ({ stem }: { stem: string }): boolean => stem.endsWith('+')
-export const hasStemOf = (a: { stem: string }, b: { stem: string }): boolean => a.stem.startsWith(b.stem.slice(0, 8))
-const headOf = ({ head }: Content, offset: number) => hash(head.subarray(0, offset), 16)
-const windowOf = (content: Content, offset: number) => content.read(Math.max(0, offset - WINDOW_BYTES), offset)
-
-function marksOf(head: Buffer): string {
-  let marks = ''
-  for (let start = 0, end = 0; start < head.length && marks.length < MARKED_LINES * MARK_LENGTH; start = end) {
-    end = head.indexOf(0x0a, start) + 1 || head.length
-    marks += hash(head.subarray(start, end), MARK_LENGTH)
-  }
-  return marks
-}
-
-/** What identifies a file whose first `offset` bytes are stored. It no longer depends on `offset` after the head. */
-export function describe(content: Content, name: string, offset: number): Omit<Progress, 'offset' | 'check'> {
-  const marks = marksOf(content.head.subarray(0, offset))
-  return { inode: inodeOf(content.stats), stem: stemOf(name), head: headOf(content, offset), marks }
-}
-
-/** Whether the content begins with the stored bytes, as far as their first 16 KiB and their last 1 KiB show. */
-export async function continues(content: Content, { offset, head, check }: Position): Promise<boolean> {
-  if (content.size < offset || headOf(content, offset) !== head) return false
-  return checkOf(await windowOf(content, offset)) === check
-}
-
-export interface Doubt {
-  readonly reason: UnreadFile['reason']
-  readonly detail: string
-  readonly position?: Position
-}
-
-export interface Surroundings {
-  readonly positions: Iterable<Position>
-  /** The path of the file that a position was last read from, if that file still exists. */
-  pathOf(position: Position): string | undefined
+/** The file that is to be identified. */
+export interface Subject extends Inode, Place {
+  readonly content: Content
+  /** Whether it has been unchanged for `settleMs`. */
   readonly isSettled: boolean
   /** Whether a last line without a newline counts. */
   readonly keepsRest: boolean
-  /** Called for a new file if the previous file of its name is gone, and no file continues that one. */
-  onReplaced(position: Position): void
+  /** For a rotated file, the listed file that has its path without the suffix. */
+  readonly activePath: string | undefined
 }
 
-/** Returns the position that the content continues, a doubt, or undefined for a new file. */
-export async function identify(
-  content: Content,
-  name: string,
-  around: Surroundings,
-): Promise<Position | Doubt | undefined> {
-  const end = around.keepsRest || content.size >= HEAD_BYTES ? content.size : content.head.lastIndexOf(0x0a) + 1
-  if (end === 0) return unterminated(content.size)
-  const file = describe(content, name, end)
-  const { inode, marks } = file
-  // Rotation adds a suffix or changes it, but never removes it.
-  const isHeirOf = (position: Position) =>
-    content.isCompressed ||
-    position.inode === inode ||
-    position.stem === file.stem ||
-    (isRotated(file) && hasStemOf(position, file))
-  const candidates: Position[] = []
-  let predecessor: Position | undefined
-  for (const position of around.positions) {
-    if (marks.startsWith(position.marks) || position.marks.startsWith(marks)) candidates.push(position)
-    if (position.inode === inode || hasStemOf(position, file)) predecessor = position
-  }
+export type Verdict =
+  | { readonly kind: 'continues'; readonly position: Position }
+  | { readonly kind: 'doubt'; readonly doubt: Doubt }
+  /** `replaces` is the previous file of that name, if that is gone and no file continues it. */
+  | { readonly kind: 'new'; readonly replaces?: Position }
 
+/** How a file compares with the one that holds a position. That is `'gone'` if it no longer has the stored bytes. */
+type Relation = 'gone' | 'different' | 'shorter' | 'equal' | 'longer'
+
+/** Whether a file continues the position that was last read from its inode. This is the usual case, and the cheap one. */
+export async function continuesOwn(subject: Subject, position: Position): Promise<boolean> {
+  // Without birth times, the inode number may have been reused.
+  const isUnproven = position.offset < PROOF_BYTES && !isSameFile(subject, position)
+  return !(isUnproven && hasLostSuffix(subject, position)) && continues(subject.content, position)
+}
+
+/** `positions` must be in the order of their creation, and their holders must come from a fresh listing. */
+export async function identify(
+  subject: Subject,
+  positions: readonly Position[],
+  signal: AbortSignal,
+): Promise<Verdict> {
+  const { content } = subject
+  const end = subject.keepsRest || content.size >= HEAD_BYTES ? content.size : content.head.lastIndexOf(0x0a) + 1
+  if (end === 0) return { kind: 'doubt', doubt: unterminated(content.size) }
+  const marks = marksOf(content, end)
+
+  const candidates = positions.filter(position => isCandidate(subject, marks, position))
   // The longest match decides. Of equal ones, a file that is gone comes first.
-  const isListed = (position: Position) => Number(around.pathOf(position) !== undefined)
+  candidates.sort((a, b) => b.offset - a.offset || Number(a.holder !== undefined) - Number(b.holder !== undefined))
+  const verdict = await matchCandidates(subject, marks, candidates, signal)
+  if (verdict !== undefined) return verdict
+
+  if (await mayBeFreshCopy(subject, signal)) return { kind: 'doubt', doubt: startOf(subject.activePath!) }
+
+  const predecessor = positions.findLast(position => position.stem === subject.stem || isSameFile(subject, position))
+  if (predecessor === undefined || (await isStillThere(predecessor, signal))) return { kind: 'new' }
+  if (resembles(marks, predecessor.marks)) return { kind: 'doubt', doubt: editOf(predecessor) }
+  return { kind: 'new', replaces: predecessor }
+}
+
+/** Whether the fingerprint and rule 2 allow that one of the two files is the start of the other. */
+function isCandidate(subject: Subject, marks: string, position: Position): boolean {
+  if (!marks.startsWith(position.marks) && !position.marks.startsWith(marks)) return false
+  const { content } = subject
+  const hasItsName = subject.stem === position.stem && !hasLostSuffix(subject, position)
+  if (isSmall(content, position) && !hasItsName && !isSameFile(subject, position) && !content.gzipHash) return false
+  return !coversHead(content, position) || headOf(content, position.offset) === position.head
+}
+
+async function matchCandidates(
+  subject: Subject,
+  marks: string,
+  candidates: readonly Position[],
+  signal: AbortSignal,
+): Promise<Verdict | undefined> {
+  const { content } = subject
   let doubt: Doubt | undefined
   let hasTwin = false
-  for (const position of candidates.sort((a, b) => b.offset - a.offset || isListed(a) - isListed(b))) {
-    const { offset } = position
-    if (doubt !== undefined && content.size > offset) break
-    const isSmall = Math.min(content.size, offset) < PROOF_BYTES
-    const other = around.pathOf(position)
-    // Nothing truncates a rotated file, so it could only be one more twin.
-    if ((isSmall && !isHeirOf(position)) || (hasTwin && other !== undefined && isRotated(position))) continue
-    const canCompareHead = content.size >= Math.min(offset, HEAD_BYTES)
-    if (canCompareHead && headOf(content, offset) !== position.head) continue
+  for (const position of candidates) {
+    // Continuing a shorter match would repeat the lines up to the end of the longer one.
+    if (doubt !== undefined && content.size > position.offset) break
+    // Nothing truncates a rotated file, so it could only be one more twin. Opening each would take quadratic time.
+    const { holder } = position
+    if (hasTwin && holder !== undefined && position.isRotated) continue
 
-    const relation = other === undefined ? 'gone' : await compare(content, other, position)
-    if (relation === 'different' || (relation === 'longer' && isSmall)) continue
+    const relation = holder === undefined ? 'gone' : await compare(content, holder.path, position, signal)
+    if (relation === 'different' || (relation === 'longer' && isSmall(content, position))) continue
     if (relation === 'equal' || relation === 'shorter') {
       hasTwin = true
-      if (isSmall && around.isSettled) continue
-      if (relation === 'equal') doubt ??= { reason: 'duplicate', detail: `${other} has the same bytes`, position }
-      else doubt ??= copy(position)
-    } else if (await continues(content, position)) return position
-    else {
-      // An upload in progress is shorter than what was read, and so is the copy that copytruncate leaves.
-      const isStart = (canCompareHead || marks.length < MARKED_LINES * MARK_LENGTH) && (isSmall || isRotated(file))
-      doubt ??= content.size < offset && (isStart || !around.isSettled) ? copy(position) : edited(position)
+      if (isSmall(content, position) && subject.isSettled) continue
+      doubt ??= relation === 'equal' ? duplicateOf(position, holder!.path) : copyOf(position)
+    } else if (await continues(content, position)) {
+      return { kind: 'continues', position }
+    } else {
+      doubt ??= mayBeStartOf(subject, marks, position) ? copyOf(position) : editOf(position)
     }
   }
-  if (doubt !== undefined || predecessor === undefined) return doubt
-
-  const other = around.pathOf(predecessor)
-  if (other !== undefined && (await compare(content, other, predecessor)) !== 'gone') return undefined
-  if (resembles(marks, predecessor.marks)) return edited(predecessor)
-  around.onReplaced(predecessor)
-  return undefined
+  return doubt && { kind: 'doubt', doubt }
 }
 
-/** Compares the content with the file that has a position, unless that file has lost the stored bytes or is unreadable. */
-function compare(content: Content, path: string, position: Position) {
-  return Content.use(path, async other => {
+/**
+ * An upload in progress is shorter than what was stored, and so is a copy that copytruncate made before the last lines were
+ * read. Once the file has settled, it must look like such a copy, and the fingerprint must cover its start.
+ */
+function mayBeStartOf(subject: Subject, marks: string, position: Position): boolean {
+  const { content } = subject
+  if (content.size >= position.offset) return false
+  if (!subject.isSettled) return true
+  const isVerified = coversHead(content, position) || !hasAllMarks(marks)
+  return isVerified && (subject.isRotated || isSmall(content, position))
+}
+
+/**
+ * Rule 3 for an original that has no position yet. If copytruncate's small copy were stored first, rule 2 would not let the
+ * original continue it, and its lines would be stored twice.
+ */
+async function mayBeFreshCopy({ content, isSettled, activePath }: Subject, signal: AbortSignal): Promise<boolean> {
+  if (activePath === undefined || isSettled || content.size >= PROOF_BYTES || content.gzipHash) return false
+  return withOther(activePath, signal, false, async file => {
+    const { head } = await contentOf(file)
+    return head.subarray(0, content.size).equals(content.head)
+  })
+}
+
+function compare(content: Content, path: string, position: Position, signal: AbortSignal): Promise<Relation> {
+  return withOther<Relation>(path, signal, 'gone', async file => {
+    const other = await contentOf(file)
     const end = Math.min(content.size, other.size)
     const isEqual =
       headOf(content, end) === headOf(other, end) && (await windowOf(content, end)).equals(await windowOf(other, end))
@@ -142,35 +148,36 @@ function compare(content: Content, path: string, position: Position) {
     if (!isEqual) return 'different'
     if (content.size === other.size) return 'equal'
     return content.size > other.size ? 'longer' : 'shorter'
-  }).catch(error => {
-    if (error instanceof FileChanged || !(error instanceof UnreadableFile)) throw error
-    return 'gone' as const
   })
 }
 
-/** After an edit, the first line and at least three later ones are as before. A header and a trailer are less. */
-function resembles(marks: string, stored: string): boolean {
-  const [lines, storedLines] = [marks.match(/.{4}/g) ?? [], stored.match(/.{4}/g) ?? []]
-  const shared = storedLines.findIndex((mark, i) => mark !== lines[i])
-  if (shared < 0) return storedLines.length === MARKED_LINES
-  const later = new Set<string>(storedLines.slice(shared))
-  const known = new Set(lines.slice(shared).filter(mark => later.has(mark)))
-  return shared > 0 && known.size >= Math.max(3, later.size / 2)
+async function isStillThere(position: Position, signal: AbortSignal): Promise<boolean> {
+  if (position.holder === undefined) return false
+  return withOther(position.holder.path, signal, false, async file => {
+    if (file.gzipHash !== '' && file.gzipHash === position.gzipHash) return true
+    return continues(await contentOf(file), position)
+  })
 }
 
-export function unterminated(bytes: number): Doubt {
-  return { reason: 'unterminated', detail: `Its last ${bytes} bytes have no newline` }
+/** A file that cannot be read must not hold up the one that is being identified. */
+function withOther<R>(path: string, signal: AbortSignal, ifUnreadable: R, action: (file: OpenFile) => Promise<R>) {
+  return OpenFile.use(path, signal, action).catch(error => {
+    signal.throwIfAborted()
+    if (error instanceof FileChanged || !(error instanceof UnreadableFile)) throw error
+    return ifUnreadable
+  })
 }
 
-function copy(position: Position): Doubt {
-  return {
-    reason: 'copy',
-    detail: `It looks like the start of a file that was stored up to byte ${position.offset}`,
-    position,
-  }
+function isSmall(content: Content, position: Position): boolean {
+  return Math.min(content.size, position.offset) < PROOF_BYTES
 }
 
-function edited(position: Position): Doubt {
-  const detail = `It resembles a file that was stored up to byte ${position.offset} and is gone, but it does not continue that file`
-  return { reason: 'edited', detail, position }
+/** Whether the content is long enough to be compared with the position's `head`. */
+function coversHead(content: Content, position: Position): boolean {
+  return content.size >= Math.min(position.offset, HEAD_BYTES)
+}
+
+/** Rotation adds a suffix or changes it, but never removes it. */
+function hasLostSuffix(file: Place, position: Place): boolean {
+  return position.isRotated && !file.isRotated
 }

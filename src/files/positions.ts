@@ -1,126 +1,226 @@
 /*
- * Stores how far each file has been read, as a producer of the log. What identifies the file is in the producer's id, so
- * the producer is replaced when that changes. Its sequence is the offset, followed by 24 bits of a checksum.
+ * Stores how far each file has been read, as a producer of the log, so that it commits atomically with the lines.
+ *
+ * The producer's sequence is the offset, followed by the bits of `check`. The rest of the fingerprint is in its id:
+ *
+ *     walrus-files:<name>:<number>:<inode>:<birth>:<folders>:<stem>[+]:<head>:<marks>:<gzipHash>
+ *
+ * When the id changes, the batch goes to the new producer, and the old one is deleted after it. A crash in between leaves
+ * both. They have the same number, and the next start keeps the one with the higher offset.
  */
 import type { LogBackend } from '../core/backend.js'
+import { WalError } from '../core/errors.js'
 import { MAX_PRODUCERS, type ProducerLease } from '../core/keys.js'
 import type { EntryInput } from '../core/types/entries.js'
 import { abortable } from '../util/abort.js'
-import { systemClock } from '../util/clock.js'
+import { CHECK_BITS, type Fingerprint } from './fingerprint.js'
 
-/** See identity.ts. */
-export interface Progress {
-  inode: string
-  stem: string
-  head: string
-  marks: string
-  offset: number
-  check: number
-}
-
-export interface Position extends Progress {
-  readonly number: number
-  /** Undefined until the position is stored. */
-  producer?: string
-  /** When its file was last known to exist, if that was during this call. */
-  seenAt?: number
-}
-
+const ID_PREFIX = 'walrus-files:'
+/** For all names of a log together. The other 124 producers are left to the application. */
 export const MAX_FILES = 900
-/** What the application and the other names can count on, and what replacing a producer needs. */
+/** If the application has many producers, files leave it this many more. Replacing a producer also needs one. */
 const SPARE_PRODUCERS = 64
-/** Beyond this many positions of missing files, each new file evicts two, so that other names have room too. */
+/** Beyond this many positions of missing files, each new file takes the place of two, so that their number shrinks. */
 const KEPT_MISSING = 256
 
+export interface Position extends Fingerprint {
+  /** Stays the same when the producer is replaced. */
+  readonly number: number
+  /** Undefined until the position is stored, and after it has been forgotten. */
+  producerId: string | undefined
+  /** The listed file that it was last read from. */
+  holder: { readonly path: string } | undefined
+  /** The monotonic time of the first complete scan in which no file needed it. */
+  missingSince: number | undefined
+}
+
+/** The latest call of each name on a log. It stays after the call has ended, because it knows which files were missing. */
+const namesByLog = /* @__PURE__ */ new WeakMap<object, Map<string, Positions>>()
+
 export class Positions {
-  readonly all = new Map<number, Position>()
-  readonly byInode = new Map<string, Position>()
   readonly #log: LogBackend<unknown, never>
   readonly #signal: AbortSignal
   readonly #prefix: string
   readonly #lease: ProducerLease
+  readonly #names: Map<string, Positions>
+  readonly #byNumber = new Map<number, Position>()
   #lastNumber = 0
-  /** The positions that were added since the last evict(). */
+  /** The positions that were added since the last makeRoom(). */
   #added = 0
 
+  /** Reserves the name until release(). Throws WAL_PRODUCER_ACTIVE. */
   constructor(log: LogBackend<unknown, never>, name: string, signal: AbortSignal) {
     this.#log = log
     this.#signal = signal
-    this.#prefix = `walrus-files:${name}`
-    this.#lease = log.leaseProducer(this.#prefix)
+    this.#prefix = ID_PREFIX + name
+    this.#lease = leaseName(log, this.#prefix, name)
+    this.#names = namesByLog.get(log) ?? new Map()
+    namesByLog.set(log, this.#names.set(name, this))
+  }
+
+  /** In the order of their creation. */
+  get all(): Position[] {
+    return [...this.#byNumber.values()]
   }
 
   get hasRoom(): boolean {
-    return this.all.size < MAX_FILES && (this.#log.producerCount ?? 0) < MAX_PRODUCERS - SPARE_PRODUCERS
+    return this.#room > 0
+  }
+
+  get #room(): number {
+    const producers = this.#log.acceptedProducers()
+    let files = 0
+    for (const id of producers.keys()) if (id.startsWith(ID_PREFIX)) files++
+    return Math.min(MAX_FILES - files, MAX_PRODUCERS - SPARE_PRODUCERS - producers.size)
   }
 
   release(): void {
     this.#lease.release()
   }
 
-  async load(producers: readonly { id: string; sequence: bigint }[]): Promise<void> {
-    const positions: Position[] = []
-    for (const { id, sequence } of producers) {
-      if (!id.startsWith(`${this.#prefix}:`)) continue
-      const [number, inode = '', stem = '', head = '', marks = ''] = id.slice(this.#prefix.length + 1).split(':')
-      const [offset, check] = [Number(sequence >> 24n), Number(sequence & 0xffffffn)]
-      positions.push({ number: Number(number), inode, stem, head, marks, offset, check, producer: id })
-    }
+  /** Includes the batches that an earlier call has left in the log's queue. */
+  async load(): Promise<void> {
+    // This reads the producers from disk without blocking.
+    await abortable(this.#lease.stored(), this.#signal)
+    const prefix = `${this.#prefix}:`
+    const stored = [...this.#log.acceptedProducers().values()]
+      .filter(({ id }) => id.startsWith(prefix))
+      .map(({ id, sequence }) => decode(id, sequence))
+      .sort((a, b) => a.number - b.number || a.offset - b.offset)
 
-    // A crash can leave both the old and the new producer of a file.
-    for (const position of positions.sort((a, b) => a.number - b.number || a.offset - b.offset)) {
-      const replaced = this.all.get(position.number)
-      this.all.set(position.number, position)
+    const replaced: string[] = []
+    for (const position of stored) {
+      const older = this.#byNumber.get(position.number)
+      if (older !== undefined) replaced.push(older.producerId!)
+      this.#byNumber.set(position.number, position)
       this.#lastNumber = position.number
-      if (replaced?.producer === undefined) continue
-      await this.ready()
-      await this.#delete([replaced.producer])
     }
-    for (const position of this.all.values()) this.byInode.set(position.inode, position)
+    if (replaced.length > 0) await this.#whenWritable(() => this.#delete(replaced))
   }
 
-  /** It is forgotten unless append() stores it. */
+  /** Returns a position at offset 0, which exists only in memory until append() stores it. */
   create(): Position {
-    return { number: ++this.#lastNumber, inode: '', stem: '', head: '', marks: '', offset: 0, check: 0 }
+    return { ...decode(`${this.#prefix}:${++this.#lastNumber}`, 0n), producerId: undefined }
   }
 
-  async ready(): Promise<void> {
-    while (this.#log.writableNeedDrain || this.#log.status === 'paused') await this.#log.drained(this.#signal)
-    this.#signal.throwIfAborted()
+  /** Whether append() would change nothing but the offset. */
+  hasIdentity(position: Position, fingerprint: Fingerprint): boolean {
+    return position.producerId === this.#idOf(position, fingerprint)
   }
 
-  /** Appends the entries atomically with the position after them. Call it directly after ready(). */
-  async append(position: Position, next: Progress, entries: readonly EntryInput<Uint8Array>[]): Promise<void> {
-    const id = [this.#prefix, position.number, next.inode, next.stem, next.head, next.marks].join(':')
-    this.#log.acceptEncoded(entries, { producer: { id, sequence: (BigInt(next.offset) << 24n) | BigInt(next.check) } })
+  /** Waits for room in the log, and appends the entries atomically with the fingerprint of the file after them. */
+  append(position: Position, next: Fingerprint, entries: readonly EntryInput<Uint8Array>[], onAccept: () => void) {
+    return this.#whenWritable(async () => {
+      const id = this.#idOf(position, next)
+      const sequence = (BigInt(next.offset) << BigInt(CHECK_BITS)) | BigInt(next.check)
+      this.#log.acceptEncoded(entries, { producer: { id, sequence } })
+      onAccept()
 
-    const { producer, inode } = position
-    if (this.byInode.get(inode) === position) this.byInode.delete(inode)
-    this.all.set(position.number, Object.assign(position, next, { producer: id, seenAt: systemClock.monotonic() }))
-    this.byInode.set(next.inode, position)
-    if (producer === undefined) this.#added++
-    else if (producer !== id) await this.#delete([producer])
+      const previousId = position.producerId
+      this.#byNumber.set(position.number, Object.assign(position, next, { producerId: id }))
+      if (previousId === undefined) this.#added++
+      else if (previousId !== id) await this.#delete([previousId])
+    })
   }
 
-  /** Forgets the files that have been missing longest, to make room for `waiting` others. Returns how many. */
-  async evict(waiting: number, findNeeded: () => ReadonlySet<Position>): Promise<number> {
-    if (waiting + this.#added === 0) return 0
-    const needed = findNeeded()
-    for (const position of needed) position.seenAt = systemClock.monotonic()
-    const missing = [...this.all.values()].filter(position => !needed.has(position))
-    const count = Math.max(waiting, Math.min(2 * this.#added, missing.length - KEPT_MISSING))
-    const evicted = missing.sort((a, b) => (a.seenAt ?? 0) - (b.seenAt ?? 0)).slice(0, count)
+  /** Resolves when the last append() for the position is committed. */
+  committed(position: Position): Promise<void> {
+    return abortable(this.#log.producerCommitted(position.producerId!), this.#signal)
+  }
+
+  /** Call it only after a complete scan, in which every file has had its chance to continue a position. */
+  noteMissing(isNeeded: (position: Position) => boolean, now: number): void {
+    for (const position of this.#byNumber.values())
+      position.missingSince = isNeeded(position) ? undefined : (position.missingSince ?? now)
+  }
+
+  /**
+   * Forgets missing files, but only in exchange for new ones, because an empty folder may be a volume that is not mounted.
+   * `waiting` files found no room. They take it from this name first, and then from the others. Returns the number of
+   * positions that were forgotten.
+   */
+  async makeRoom(waiting: number): Promise<number> {
+    const added = this.#added
     this.#added = 0
-    if (evicted.length > 0) await this.ready()
-    await this.#delete(evicted.map(({ producer }) => producer!))
-    for (const position of evicted) {
-      this.all.delete(position.number)
-      if (this.byInode.get(position.inode) === position) this.byInode.delete(position.inode)
-    }
-    return evicted.length
+    if (waiting + added === 0 || this.#chooseForgotten(waiting, added).length === 0) return 0
+
+    return this.#whenWritable(async () => {
+      // Another call may have found or forgotten some of them during the wait.
+      const chosen = this.#chooseForgotten(waiting, added)
+      const ids = chosen.map(({ position }) => position.producerId!)
+      for (const { owner, position } of chosen) {
+        owner.#byNumber.delete(position.number)
+        position.producerId = undefined
+      }
+      await this.#delete(ids)
+      return ids.length
+    })
   }
 
-  async #delete(producers: readonly string[]): Promise<void> {
-    await abortable(Promise.all(producers.map(id => this.#log.deleteProducer(id))), this.#signal)
+  #chooseForgotten(waiting: number, added: number): { owner: Positions; position: Position }[] {
+    const own = this.#missing()
+    const others = [...this.#names.values()].flatMap(owner => (owner === this ? [] : owner.#missing()))
+    const missing = [...own, ...others]
+    const canMakeRoom = waiting > 0 && this.#room + missing.length > 0
+    const surplus = Math.min(2 * added, own.length - KEPT_MISSING)
+    return missing.slice(0, Math.max(0, surplus, canMakeRoom ? waiting - this.#room : 0))
+  }
+
+  /** Those that have been missing longest come first. */
+  #missing(): { owner: Positions; position: Position }[] {
+    return this.all
+      .filter(({ missingSince }) => missingSince !== undefined)
+      .sort((a, b) => a.missingSince! - b.missingSince!)
+      .map(position => ({ owner: this, position }))
+  }
+
+  /** Calls `write` in the same tick as the last check, because a paused log rejects writes. */
+  async #whenWritable<R>(write: () => Promise<R>): Promise<R> {
+    this.#signal.throwIfAborted()
+    while (this.#log.writableNeedDrain || this.#log.status === 'paused') {
+      await abortable(this.#log.drained(this.#signal), this.#signal)
+      this.#signal.throwIfAborted()
+    }
+    return write()
+  }
+
+  async #delete(ids: readonly string[]): Promise<void> {
+    await abortable(Promise.all(ids.map(id => this.#log.deleteProducer(id))), this.#signal)
+  }
+
+  #idOf({ number }: Position, { inode, birth, folders, stem, isRotated, head, marks, gzipHash }: Fingerprint): string {
+    return [this.#prefix, number, inode, birth, folders, isRotated ? `${stem}+` : stem, head, marks, gzipHash].join(':')
+  }
+}
+
+function decode(producerId: string, sequence: bigint): Position {
+  const [number, inode = '', birth = '', folders = '', stem = '', head = '', marks = '', gzipHash = ''] = producerId
+    .split(':')
+    .slice(2)
+  return {
+    number: Number(number),
+    producerId,
+    holder: undefined,
+    missingSince: undefined,
+    inode,
+    birth,
+    folders,
+    stem: stem.replace('+', ''),
+    isRotated: stem.endsWith('+'),
+    head,
+    marks,
+    gzipHash,
+    offset: Number(sequence >> BigInt(CHECK_BITS)),
+    check: Number(BigInt.asUintN(CHECK_BITS, sequence)),
+  }
+}
+
+function leaseName(log: LogBackend<unknown, never>, id: string, name: string): ProducerLease {
+  try {
+    return log.leaseProducer(id)
+  } catch (error) {
+    if ((error as WalError).code !== 'WAL_PRODUCER_ACTIVE') throw error
+    const message = `Another call of followFiles() is using the name '${name}'. Abort that call and await it first. Use another name only for other files.`
+    throw new WalError('WAL_PRODUCER_ACTIVE', message, { producer: id })
   }
 }

@@ -1,10 +1,11 @@
 import type { WalError } from '../core/errors.js'
 import type { EntryInput } from '../core/types/entries.js'
 
+/** Options of `followFiles()`. */
 export interface FollowFilesOptions<In = unknown> {
   /**
    * The log keeps this folder's positions under this name, so give each folder its own. Under another name, every file is
-   * stored again. One name holds 900 files, and no file is added once the log has 960 producers.
+   * stored again. It has 1 to 64 letters, digits, hyphens or underscores.
    */
   name: string
   /**
@@ -13,24 +14,27 @@ export interface FollowFilesOptions<In = unknown> {
    * begin with a dot or end with a tilde are never selected. Select only files that are written from start to end.
    */
   match: RegExp
-  /** Stores what the files hold now, and resolves. Default: follow the files until `signal` aborts. */
+  /** Stores what the files hold now, and resolves once that is committed. Check `unread` then. Default: follow the files until `signal` aborts. */
   once?: boolean | undefined
   /**
    * Turns a line into an entry. Return undefined to leave the line out, such as a header, and throw if it is invalid.
-   * Default: the line is stored as by `writable({ input: 'lines' })`.
+   * It must be synchronous, and gets the line without its newline. Default: the line is stored as by `writable({ input: 'lines' })`.
    */
   parse?: ((line: string, path: string) => EntryInput<In> | undefined) | undefined
-  /** Receives each invalid line, which is then skipped, and again after a crash. Default: the call rejects. */
+  /**
+   * Receives each invalid line, which is then skipped. It must be synchronous, and can get a line again after a restart.
+   * `offset` counts decompressed bytes. If it throws, the call rejects. Default: the call rejects at an invalid line.
+   */
   onInvalid?: ((error: WalError, line: Buffer, where: { path: string; offset: number }) => void) | undefined
   /** With `'keep'`, a last line without a newline is stored once its file has settled. Default: `'wait'`. */
   unterminated?: 'wait' | 'keep' | undefined
   /** With `'store'`, a file that looks like an edited one is stored from its start. Default: `'refuse'`. */
   edited?: 'refuse' | 'store' | undefined
-  /** How long a file must be unchanged to count as settled, and how long a doubt may last. Default: 10,000. */
+  /** The milliseconds for which a file must be unchanged to count as settled, or in doubt to be refused. Default: 10,000. */
   settleMs?: number | undefined
-  /** The pause between listings if the system reports no change, as on NFS. Default: 10 ms per file, at least 1,000. */
+  /** The milliseconds between listings if the system reports no change, as on NFS. Default: 10 per file, at least 1,000. */
   pollMs?: number | undefined
-  /** Ends the call, which then resolves. */
+  /** Ends the call, which then resolves without waiting for commits, even if `once` has not finished. */
   signal?: AbortSignal | undefined
 }
 
@@ -48,18 +52,22 @@ export interface UnreadFile {
   readonly reason: 'unterminated' | 'copy' | 'duplicate' | 'edited' | 'unreadable' | 'limit'
   /** Whether it needs a person. Such a file also fails `health()` while the call runs. */
   readonly isRefused: boolean
+  /** Names the file and the problem, and for a refusal also what to do. */
   readonly message: string
 }
 
+/** What one call of `followFiles()` has done, and what it has left. */
 export interface FilesReport {
   /** The entries that this call has appended. */
   readonly entries: number
+  /** The lines that were skipped after `onInvalid` had received them. */
   readonly invalidLines: number
   /** The size of the changes that the last listing found, and that the call has not reached yet. */
   readonly lagBytes: number
   /** New inodes that added nothing, because they had the bytes of a stored file. A rotated file's gzip is one. Each is logged. */
   readonly skippedFiles: number
-  /** Files that left the folder with bytes that a listing had shown and that were not stored. Each is logged. */
+  /** Files that were removed or truncated with bytes that a listing had shown and that were not stored. Each is logged. */
   readonly vanishedFiles: number
+  /** The files that the call has examined and not read to their end, and the paths that it cannot list. */
   readonly unread: readonly UnreadFile[]
 }

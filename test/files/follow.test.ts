@@ -1,209 +1,205 @@
 import * as fs from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
-import { gzipSync } from 'node:zlib'
-import { expect, it, onTestFinished, vi } from 'vitest'
-import { type FollowFilesOptions, followFiles } from '../../src/files/index.js'
-import { health, json, openWal, text, type Wal } from '../../src/index.js'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { followFilesWith } from '../../src/files/follow.js'
+import { followFiles } from '../../src/files/index.js'
+import { followWal, health, json, text, type Wal } from '../../src/index.js'
+import { shareWal } from '../../src/shared/index.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+import { CAN_SHARE } from '../helpers/platform.js'
+import { ALL, eventually, lines, reasons, setUp } from './rig.js'
 
-const ALL = { name: 'all', match: /./ }
+describe('lines', () => {
+  it('stores JSON lines byte for byte, and locates invalid ones across blocks', async () => {
+    const { wal, path, run } = await setUp({ encoding: json() })
+    const parts = [
+      '\ufeff{"a": 1.0}\r\n',
+      'bad\n',
+      `"${'x'.repeat(300_000)}"\n`,
+      `${'y'.repeat(200_000)}\n`,
+      '\n',
+      '{\n',
+      '2',
+    ]
+    fs.writeFileSync(path('a.log'), parts.join(''))
+    const startOf = (i: number) => Buffer.byteLength(parts.slice(0, i).join(''))
 
-async function setUp(options: object = {}) {
-  const root = fs.mkdtempSync(join(tmpdir(), 'walrus-files-'))
-  const inbox = join(root, 'inbox')
-  fs.mkdirSync(inbox)
-  const open = async (name: string) => {
-    const wal = (await openWal(join(root, name), { encoding: text(), ...options })) as Wal<unknown>
-    onTestFinished(() => wal.close())
-    return wal
-  }
-  onTestFinished(() => fs.rmSync(root, { recursive: true }))
-  const wal = await open('log')
-  const path = (name: string) => join(inbox, name)
-  const run = (more?: Partial<FollowFilesOptions>, log = wal) =>
-    followFiles(log, inbox, { ...ALL, once: true, settleMs: 1e-3, ...more })
-  const stored = async () => {
-    const values: unknown[] = []
-    for await (const { data } of wal.replay()) values.push(data)
-    return values
-  }
-  return { root, inbox, wal, open, path, run, stored }
-}
+    await expect(run()).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY', offset: startOf(1) })
+    await wal.sync()
+    expect(wal.lastIndex).toBe(1)
+    const offsets: number[] = []
+    const report = await run({ onInvalid: (_error, _line, { offset }) => offsets.push(offset) })
+    expect(offsets).toEqual([1, 3, 5].map(startOf))
+    expect([report.entries, report.invalidLines, reasons(report)]).toEqual([1, 3, [['unterminated', false]]])
+    expect(String((await wal.readable({ as: 'ndjson', from: 1, live: false }).toArray()).join(''))).toContain(
+      '{"a": 1.0}',
+    )
+  })
 
-const lines = (name: string, count: number) => Array.from({ length: count }, (_, i) => `${name} ${i} ......\n`).join('')
-const reasons = ({ unread }: Awaited<ReturnType<typeof followFiles>>) => unread.map(f => [f.reason, f.isRefused])
+  it('passes lines to parse(), which can skip, key or reject them', async () => {
+    const { wal, path, run, stored } = await setUp({ encoding: json() })
+    fs.writeFileSync(path('a.csv'), 'id\n1\nthrow\nlong\n2\n')
+    const parse = (line: string) => {
+      if (line === 'throw') throw new Error('no')
+      return line === 'id' ? undefined : { key: line === 'long' ? 'k'.repeat(300) : line, data: { line } }
+    }
+    expect(await run({ parse, onInvalid() {} })).toMatchObject({ entries: 2, invalidLines: 2 })
+    expect([await stored(), await wal.version('2')]).toEqual([[{ line: '1' }, { line: '2' }], 1])
+  })
 
-it('stores JSON lines byte for byte, and locates invalid ones across blocks', async () => {
-  const { wal, path, run } = await setUp({ encoding: json() })
-  const parts = [
-    '\ufeff{"a": 1.0}\r\n',
-    'bad\n',
-    `"${'x'.repeat(300_000)}"\n`,
-    `${'y'.repeat(200_000)}\n`,
-    '\n',
-    '{\n',
-    '2',
-  ]
-  fs.writeFileSync(path('a.log'), parts.join(''))
-  const startOf = (i: number) => Buffer.byteLength(parts.slice(0, i).join(''))
+  it.each(['binary', 'ndjson'])('fits empty and overlong lines into a small %s log', async format => {
+    const { path, run } = await setUp({ format, retention: { maxBytes: 1 << 20 } })
+    fs.writeFileSync(path('a.log'), `${'\n'.repeat(50_000)}${'x'.repeat(600_000)}\n${'"'.repeat(60_000)}\n`)
+    expect(await run({ onInvalid() {} })).toMatchObject({ entries: 50_001, invalidLines: 1 })
+  })
 
-  await expect(run()).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY', offset: startOf(1) })
-  const offsets: number[] = []
-  const report = await run({ onInvalid: (_error, _line, { offset }) => offsets.push(offset) })
-  expect(offsets).toEqual([1, 3, 5].map(startOf))
-  expect([report.entries, report.invalidLines, reasons(report)]).toEqual([2, 3, [['unterminated', false]]])
-  expect(String((await wal.readable({ as: 'ndjson', from: 1, live: false }).toArray()).join(''))).toContain(
-    '{"a": 1.0}',
-  )
+  it("stores each version of a one-line file with unterminated: 'keep'", async () => {
+    const { path, run, stored } = await setUp()
+    for (const content of ['first and long', 'second', 'third']) {
+      fs.writeFileSync(path('status'), content)
+      await eventually(async () => expect((await run({ unterminated: 'keep' })).unread).toEqual([]))
+    }
+    expect(await stored()).toEqual(['first and long', 'second', 'third'])
+  })
+
+  it('splits a block into batches if parse() makes its lines much larger', async () => {
+    const { path, run } = await setUp({ maxBatchBytes: 1 << 20, maxEntryBytes: 1 << 20 })
+    fs.writeFileSync(path('a.log'), 'a\n'.repeat(100))
+    expect((await run({ parse: line => ({ data: line.repeat(100_000) }) })).entries).toBe(100)
+  })
+
+  it('passes on the start of a line above 16 MiB, and reads the next line', async () => {
+    const { path, run, stored } = await setUp()
+    fs.writeFileSync(path('a.log'), `a\n${'x'.repeat(17 << 20)}\nb\n`)
+    const onInvalid = vi.fn()
+    await run({ onInvalid })
+    const [error, line, where] = onInvalid.mock.calls[0]!
+    expect([error.code, line.length, where]).toEqual([
+      'WAL_ENTRY_TOO_LARGE',
+      16 << 20,
+      { path: path('a.log'), offset: 2 },
+    ])
+    expect(error.message).not.toContain('maxLineBytes')
+    expect(await stored()).toEqual(['a', 'b'])
+  })
+
+  it.each([
+    ['parse', 'returns a promise', { parse: async () => ({ data: 'a' }), onInvalid() {} }],
+    ['parse', 'returns no entry', { parse: JSON.parse, onInvalid() {} }],
+    ['onInvalid', 'returns a promise', { parse: () => JSON.parse('?'), onInvalid: () => Promise.reject(new Error()) }],
+  ])('rejects with a TypeError and skips nothing if %s %s', async (option, _, options) => {
+    const { path, run } = await setUp()
+    fs.writeFileSync(path('a.log'), '{"id":1}\n')
+    await expect(run(options as never)).rejects.toMatchObject({
+      name: 'TypeError',
+      message: expect.stringContaining(option),
+    })
+    expect((await run()).entries).toBe(1)
+  })
+
+  it('takes turns with the event loop while parse() is slow, and resumes after an abort', async () => {
+    const { wal, inbox, path, run, stored } = await setUp()
+    fs.writeFileSync(path('a.log'), lines('a', 100))
+    const clock = new ManualClock()
+    const stop = new AbortController()
+    function parse(line: string) {
+      clock.block(20)
+      setImmediate(() => stop.abort())
+      return { data: line }
+    }
+    const report = await followFilesWith(wal, inbox, { ...ALL, once: true, parse, signal: stop.signal }, clock)
+    expect(report.entries).toBeLessThan(10)
+    expect(report.lagBytes).toBeGreaterThan(0)
+    await run()
+    expect(await stored()).toEqual(lines('a', 100).trimEnd().split('\n'))
+  })
+
+  it('skips only the zeros at the start of a file, and logs each run of zeros', async () => {
+    const { path, run, stored, warnings } = await setUp()
+    const zeros = (count: number) => '\0'.repeat(count)
+    fs.writeFileSync(path('a.log'), `${zeros(100)}a\nb\n${zeros(1000)}c\n`)
+    await run()
+    expect(await stored()).toEqual(['a', 'b', `${zeros(1000)}c`])
+    expect(warnings()).toEqual(Array(2).fill('a file has a run of zero bytes'))
+  })
 })
 
-it('passes lines to parse(), which can skip, key or reject them', async () => {
-  const { wal, path, run, stored } = await setUp({ encoding: json() })
-  fs.writeFileSync(path('a.csv'), 'id\n1\nthrow\nlong\n2\n')
-  const parse = (line: string) => {
-    if (line === 'throw') throw new Error('no')
-    return line === 'id' ? undefined : { key: line === 'long' ? 'k'.repeat(300) : line, data: { line } }
-  }
-  expect(await run({ parse, onInvalid() {} })).toMatchObject({ entries: 2, invalidLines: 2 })
-  expect([await stored(), await wal.version('2')]).toEqual([[{ line: '1' }, { line: '2' }], 1])
-})
+describe('the call', () => {
+  it.each([
+    ['WAL_CLOSED', (wal: Wal<unknown>) => wal.close()],
+    ['WAL_TRUNCATED', (wal: Wal<unknown>) => wal.truncateAfter(1)],
+  ])('rejects with %s', async (code, interrupt) => {
+    const { wal, path, run } = await setUp()
+    fs.writeFileSync(path('a.log'), lines('a', 3))
+    const rejected = expect(run({ once: false })).rejects.toMatchObject({ code })
+    await wal.waitForCommit(3)
+    await interrupt(wal)
+    await rejected
+  })
 
-it.each(['binary', 'ndjson'])('fits empty and overlong lines into a small %s log', async format => {
-  const { path, run } = await setUp({ format, retention: { maxBytes: 1 << 20 } })
-  fs.writeFileSync(path('a.log'), `${'\n'.repeat(50_000)}${'x'.repeat(600_000)}\n${'"'.repeat(60_000)}\n`)
-  expect(await run({ onInvalid() {} })).toMatchObject({ entries: 50_001, invalidLines: 1 })
-})
+  it.each([{ name: 'a' }, { match: /a/ }, undefined])('requires name and match, given %o', async options => {
+    const { wal, inbox } = await setUp()
+    await expect(followFiles(wal, inbox, options as never)).rejects.toThrow(/'(name|match)'/)
+  })
 
-it('reads gzip with several members, and no line of a damaged or otherwise compressed file', async () => {
-  const { path, run } = await setUp()
-  const whole = gzipSync(lines('a', 30_000))
-  fs.writeFileSync(path('a.gz'), whole.subarray(0, -100))
-  fs.writeFileSync(path('b.gz'), Buffer.concat([gzipSync(lines('b', 3)), gzipSync('last')]))
-  fs.writeFileSync(path('c.zst'), Buffer.from('28b52ffd0a0a0a0a', 'hex'))
-  await vi.waitFor(async () => expect(reasons(await run())).toEqual(Array(2).fill(['unreadable', true])))
-  fs.writeFileSync(path('a.gz'), whole)
-  expect((await run()).entries).toBe(30_000)
-  expect((await run()).entries).toBe(0)
-})
+  it('leaves out the log itself, and rejects a missing folder', async () => {
+    const { root, wal, path } = await setUp()
+    fs.writeFileSync(path('a.log'), 'a\n')
+    expect((await followFiles(wal, root, { ...ALL, once: true })).entries).toBe(1)
+    await expect(followFiles(wal, join(root, 'none'), ALL)).rejects.toMatchObject({ code: 'ENOENT' })
+  })
 
-it.each([
-  ['changes an early line', (all: string) => all.replace('a 3 ', 'a three ')],
-  ['changes a later line', (all: string) => all.replace('a 100 ', 'a hundred ')],
-  ['adds a line after the head', (all: string) => all.replace('a 2000 ', 'new\na 2000 ')],
-  ['removes a line after the head', (all: string) => all.replace('a 2000 ......\n', '')],
-])('refuses an edit that %s, until it is undone', async (_, edit) => {
-  const { path, run } = await setUp()
-  fs.writeFileSync(path('a.log'), lines('a', 3000))
-  await run()
-  fs.writeFileSync(path('a.log'), edit(lines('a', 3000)))
-  const report = await run()
-  expect([report.entries, reasons(report)]).toEqual([0, [['edited', true]]])
-  fs.writeFileSync(path('a.log'), lines('a', 3001))
-  expect(await run()).toMatchObject({ entries: 1, unread: [] })
-})
+  it('ends at an abort while the log is full, and leaves the backlog in its file', async () => {
+    const { wal, path, run } = await setUp({ retention: { maxBytes: 1 << 20, holdForConsumers: ['slow'] } })
+    fs.writeFileSync(path('a.log'), lines('a', 200_000))
+    const stop = new AbortController()
+    const following = run({ signal: stop.signal })
+    await eventually(() => expect(health(wal).reasons.join()).toContain('wait for the log'))
+    stop.abort()
+    expect((await following).lagBytes).toBeGreaterThan(2 << 20)
+  })
 
-it("refuses a file whose long banner is that of a deleted one, unless edited is 'store'", async () => {
-  const { path, run } = await setUp()
-  fs.writeFileSync(path('a.log'), lines('banner', 20) + lines('a', 100))
-  await run()
-  fs.writeFileSync(path('a.log'), lines('banner', 20) + lines('b', 5))
-  expect(reasons(await run())).toEqual([['edited', true]])
-  expect(await run({ edited: 'store' })).toMatchObject({ entries: 25, unread: [] })
-})
+  it('logs the files that are removed or truncated while the log is full', async () => {
+    const { wal, path, follow, warnings } = await setUp({
+      retention: { maxBytes: 1 << 20, holdForConsumers: ['slow'] },
+    })
+    const lag = () => Number(/At least (\d+) bytes/.exec(health(wal).reasons.join())?.[1])
+    fs.writeFileSync(path('a.log'), lines('a', 100_000))
+    const stop = follow()
+    await eventually(() => expect(lag()).toBeGreaterThan(0))
+    const before = lag()
+    for (const name of ['b', 'c']) fs.writeFileSync(path(name), lines(name, 100_000))
+    await eventually(() => expect(lag()).toBeGreaterThan(before + lines('b', 150_000).length))
+    fs.rmSync(path('b'))
+    fs.truncateSync(path('c'))
+    await eventually(() => expect(lag()).toBeLessThanOrEqual(before))
+    expect((await stop()).vanishedFiles).toBe(2)
+    expect(warnings()).toContain('a file vanished before it was read to its end')
+  })
 
-it("stores each version of a one-line file with unterminated: 'keep'", async () => {
-  const { path, run, stored } = await setUp()
-  for (const content of ['first and long', 'second', 'third']) {
-    fs.writeFileSync(path('status'), content)
-    await vi.waitFor(async () => expect((await run({ unterminated: 'keep' })).unread).toEqual([]))
-  }
-  expect(await stored()).toEqual(['first and long', 'second', 'third'])
-})
+  it('resolves at once if the signal has aborted', async () => {
+    const { path, run } = await setUp()
+    fs.writeFileSync(path('a.log'), 'a\n')
+    expect((await run({ signal: AbortSignal.abort() })).entries).toBe(0)
+    expect((await run()).entries).toBe(1)
+  })
 
-it('fails health() while two large files are equal, and stores the copy once it differs', async () => {
-  const { wal, path, run } = await setUp()
-  for (const name of ['a.log', 'b.log']) fs.writeFileSync(path(name), lines('a', 2000))
-  const stop = new AbortController()
-  const following = run({ once: false, pollMs: 20, signal: stop.signal })
-  await vi.waitFor(() => expect(health(wal).reasons).toEqual([expect.stringContaining('the same bytes')]), 10_000)
-  await expect(run()).rejects.toMatchObject({ code: 'WAL_PRODUCER_ACTIVE' })
-  for (const name of ['a', 'b']) fs.appendFileSync(path(`${name}.log`), `${name} differs\n`)
-  await vi.waitFor(() => expect([wal.committedIndex, health(wal).ok]).toEqual([4002, true]), 10_000)
-  stop.abort()
-  expect((await following).entries).toBe(4002)
-})
+  it('refuses a follower', async () => {
+    const { wal, inbox } = await setUp()
+    const follower = await followWal(wal.directory, { encoding: text() })
+    onTestFinished(() => follower.close())
+    await expect(followFiles(follower as never, inbox, ALL)).rejects.toMatchObject({ code: 'WAL_UNSUPPORTED' })
+  })
 
-it.each([
-  ['WAL_CLOSED', (wal: Wal<unknown>) => wal.close()],
-  ['WAL_TRUNCATED', (wal: Wal<unknown>) => wal.truncateAfter(1)],
-])('rejects with %s', async (code, interrupt) => {
-  const { wal, path, run } = await setUp()
-  fs.writeFileSync(path('a.log'), lines('a', 3))
-  const rejected = expect(run({ once: false })).rejects.toMatchObject({ code })
-  await wal.waitForCommit(3)
-  await interrupt(wal)
-  await rejected
-})
-
-it('ends at an abort while the log is full, and reports the lag', async () => {
-  const { wal, path, run } = await setUp({ retention: { maxBytes: 1 << 20, holdForConsumers: ['slow'] } })
-  fs.writeFileSync(path('a.log'), lines('a', 1_000_000))
-  const stop = new AbortController()
-  const following = run({ signal: stop.signal })
-  await vi.waitFor(() => expect(health(wal).reasons.join()).toContain('wait for the log'), 10_000)
-  stop.abort()
-  expect((await following).lagBytes).toBeGreaterThan(1 << 20)
-})
-
-it('refuses files beyond the limit until others are removed, and continues from a backup', async () => {
-  const { root, wal, open, path, run } = await setUp({ sync: 'never' })
-  for (let i = 0; i < 900; i++) fs.writeFileSync(path(`job${i}`), lines(`job${i}`, 1))
-  expect(await run()).toMatchObject({ entries: 900, unread: [] })
-  await wal.backup(join(root, 'backup'))
-  for (const name of ['a', 'b', 'c']) fs.writeFileSync(path(name), lines(name, 1))
-  expect(reasons(await run())).toEqual(Array(3).fill(['limit', true]))
-  await wal.appendBatch(['own'], { producer: { id: 'application', sequence: 1 } })
-
-  for (let i = 0; i < 3; i++) fs.rmSync(path(`job${i}`))
-  for (const log of [wal, await open('backup')]) expect(await run({}, log)).toMatchObject({ entries: 3, unread: [] })
-  expect((await wal.producers()).length).toBe(901)
-}, 120_000)
-
-it('counts a new inode that adds nothing, and stores a small file that repeats a rotated one', async () => {
-  const { path, run } = await setUp()
-  fs.writeFileSync(path('a.log'), 'ok\n')
-  await run()
-  fs.writeFileSync(path('a.log.1.gz'), gzipSync('ok\n'))
-  fs.rmSync(path('a.log'))
-  expect(await run()).toMatchObject({ entries: 0, skippedFiles: 1 })
-  fs.writeFileSync(path('a.log'), 'ok\n')
-  fs.rmSync(path('a.log.1.gz'))
-  expect(await run()).toMatchObject({ entries: 1, skippedFiles: 0 })
-})
-
-it('counts a file that comes and goes while the log is full', async () => {
-  const { wal, path, run } = await setUp({ retention: { maxBytes: 1 << 20, holdForConsumers: ['slow'] } })
-  fs.writeFileSync(path('a.log'), lines('a', 200_000))
-  const stop = new AbortController()
-  const following = run({ signal: stop.signal, pollMs: 10 })
-  await vi.waitFor(() => expect(wal.status).toBe('paused'), 10_000)
-  fs.writeFileSync(path('b.log'), 'b\n')
-  await sleep(500)
-  fs.rmSync(path('b.log'))
-  await sleep(500)
-  stop.abort()
-  expect((await following).vanishedFiles).toBe(1)
-})
-
-it.each([{ name: 'a' }, { match: /a/ }, undefined])('requires name and match, given %o', async options => {
-  const { wal, inbox } = await setUp()
-  await expect(followFiles(wal, inbox, options as never)).rejects.toThrow(/'(name|match)'/)
-})
-
-it('leaves out the log itself, and rejects a missing folder', async () => {
-  const { root, wal, path } = await setUp()
-  fs.writeFileSync(path('a.log'), 'a\n')
-  expect((await followFiles(wal, root, { ...ALL, once: true })).entries).toBe(1)
-  await expect(followFiles(wal, join(root, 'none'), ALL)).rejects.toMatchObject({ code: 'ENOENT' })
+  it.runIf(CAN_SHARE)('refuses a shared log, but runs in its onOwner', async () => {
+    const { root, inbox, path } = await setUp()
+    fs.writeFileSync(path('a.log'), 'a\n')
+    const shared = await shareWal(join(root, 'shared'), {
+      encoding: text(),
+      onOwner: async (wal, signal) => void (await followFiles(wal, inbox, { ...ALL, signal })),
+    })
+    onTestFinished(() => shared.close())
+    await expect(followFiles(shared as never, inbox, ALL)).rejects.toThrow('onOwner')
+    expect((await shared.tail({ from: 1 }).next()).value).toMatchObject({ data: 'a' })
+  })
 })

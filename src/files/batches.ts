@@ -1,0 +1,119 @@
+/* Cuts the new lines of a file into batches that fit in the log. Each batch ends at the end of a line. */
+import type { Log, SizeLimits } from '../core/backend.js'
+import { refusePromise } from '../core/callbacks.js'
+import { metadataBytes } from '../core/entry.js'
+import type { Clock } from '../util/clock.js'
+import { nextTurn, TIME_SLICE_MS } from '../util/timers.js'
+import { type Block, readBlocks } from './blocks.js'
+import type { Content } from './content.js'
+import type { Progress } from './fingerprint.js'
+import { type EncodedEntry, LineConverter, locatedError } from './lines.js'
+import type { FollowFilesOptions } from './types.js'
+
+/** Stands for the framing of an entry. */
+const ENTRY_OVERHEAD_BYTES = 64
+
+export interface Batch extends Progress {
+  /** Valid until the next batch is requested. */
+  readonly entries: readonly EncodedEntry[]
+  /** An estimate of their size. */
+  readonly bytes: number
+  readonly invalidLines: number
+  /** Where a run of zeros begins within these lines. */
+  readonly zerosAt: number | undefined
+}
+
+export interface Reading extends Pick<FollowFilesOptions, 'parse' | 'onInvalid'> {
+  readonly log: Log<unknown, unknown>
+  readonly clock: Clock
+  readonly path: string
+  /** Whether a last line without a newline counts. */
+  readonly keepsRest: boolean
+}
+
+/** Yields the lines after `from`. Without `onInvalid`, it yields those before an invalid line, and then throws. */
+export async function* readBatches(content: Content, from: Progress, reading: Reading): AsyncGenerator<Batch> {
+  const { log, clock, path, onInvalid } = reading
+  const converter = new LineConverter(log, reading.parse, path, from.offset === 0)
+  const batch = new OpenBatch(from.offset)
+  const maxBytes = batchLimit(log.sizeLimits)
+
+  for await (const block of readBlocks(content, from)) {
+    const { start, bytes } = block
+    batch.zerosAt ??= block.zerosAt
+    const takesRest = reading.keepsRest && start + bytes.length === content.size && bytes.at(-1) !== 0x0a
+    const offsetOf = lineOffsets(block, batch.start)
+    let sliceEnd = clock.monotonic() + TIME_SLICE_MS
+
+    for (const { number, value } of converter.split(bytes, takesRest)) {
+      // A slow callback must neither block the event loop for a whole block, nor delay an abort.
+      if ((typeof value === 'string' || 'error' in value) && clock.monotonic() > sliceEnd) {
+        yield* batch.close(block, offsetOf(number))
+        await nextTurn()
+        sliceEnd = clock.monotonic() + TIME_SLICE_MS
+      }
+
+      const result = typeof value === 'string' ? converter.parse(value) : value
+      if (result === undefined) continue
+      if ('error' in result) {
+        const offset = offsetOf(number)
+        const error = locatedError(result, path, offset)
+        if (onInvalid === undefined) {
+          yield* batch.close(block, offset)
+          throw error
+        }
+        refusePromise('onInvalid', onInvalid(error, result.bytes, { path, offset }))
+        batch.invalidLines++
+      } else {
+        const size = result.data.length + ENTRY_OVERHEAD_BYTES + (typeof value === 'string' ? metadataBytes(result) : 0)
+        if (batch.bytes + size > maxBytes) yield* batch.close(block, offsetOf(number))
+        batch.entries.push(result)
+        batch.bytes += size
+      }
+    }
+
+    const completeBytes = takesRest ? bytes.length : bytes.lastIndexOf(0x0a) + 1
+    if (completeBytes > 0) yield* batch.close(block, start + completeBytes)
+  }
+}
+
+class OpenBatch {
+  /** The offset of its first line. */
+  start: number
+  entries: EncodedEntry[] = []
+  bytes = 0
+  invalidLines = 0
+  zerosAt: number | undefined
+
+  constructor(start: number) {
+    this.start = start
+  }
+
+  /** Returns the lines before `offset` as a batch, if there are any, and begins the next batch there. */
+  close(block: Block, offset: number): Batch[] {
+    if (offset === this.start) return []
+    const { entries, bytes, invalidLines } = this
+    const zerosAt = this.zerosAt !== undefined && this.zerosAt < offset ? this.zerosAt : undefined
+    if (zerosAt !== undefined) this.zerosAt = undefined
+    Object.assign(this, { start: offset, entries: [], bytes: 0, invalidLines: 0 })
+    return [{ ...block.progressAt(offset), entries, bytes, invalidLines, zerosAt }]
+  }
+}
+
+/** One append may take half of `retention.maxBytes`, and the NDJSON format stores a byte as up to six. */
+export function batchLimit({ maxBatchBytes, retention }: SizeLimits): number {
+  return Math.min(maxBatchBytes / 2, (retention?.maxBytes ?? Infinity) / 16)
+}
+
+/**
+ * Returns a function that gives the offset of a line, for numbers that never decrease. The block's first line begins at
+ * `firstOffset`, which can be in an earlier block.
+ */
+function lineOffsets({ start, bytes }: Block, firstOffset: number): (number: number) => number {
+  let line = 0
+  let at = 0
+  return number => {
+    for (; line < number; line++) at = bytes.indexOf(0x0a, at) + 1
+    return number === 0 ? firstOffset : start + at
+  }
+}

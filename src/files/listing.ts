@@ -1,0 +1,153 @@
+/* Lists the selected files of a folder, its subfolders and the targets of its links. */
+import { basename, dirname, join } from 'node:path'
+import { isMissing } from '../file-system/errno.js'
+import { withoutRotationSuffix } from './names.js'
+import { entriesOf, realPathOf, type Stats, statOf, targetOf } from './system.js'
+
+/** Editors and rsync use such names for temporary copies. */
+const IGNORED_NAME = /^\.|~$/
+
+export interface ListedFile {
+  readonly path: string
+  /** See names.ts. */
+  readonly name: string
+  readonly stats: Stats
+  /** Whether the file was found through a link to it, or to the file that it was rotated from. */
+  readonly isLinked: boolean
+}
+
+export interface ListingError {
+  readonly name: string
+  readonly error: unknown
+  /** True for the followed folder and for selected files. A subfolder may have nothing to do with them. */
+  readonly isSelected: boolean
+}
+
+export interface Listing {
+  /** By keyOf(), so a file with several names is listed once. */
+  readonly files: Map<string, ListedFile>
+  /** The key for each path under which a change event can name a file. */
+  readonly keys: Map<string, string>
+  /** By path. */
+  readonly folders: Map<string, Stats>
+  /** By path. */
+  readonly errors: Map<string, ListingError>
+}
+
+/** Unique among the files that exist at one time. Some network file systems report 0 for every inode. */
+export function keyOf(path: string, { dev, ino }: Stats): string {
+  return ino === 0n ? path : `${dev}:${ino}`
+}
+
+export function emptyListing(): Listing {
+  return { files: new Map(), keys: new Map(), folders: new Map(), errors: new Map() }
+}
+
+/** Never rejects. Leaves out the log's own directory. */
+export async function listFolder(root: string, match: RegExp, logDirectory: string): Promise<Listing> {
+  const lister = new Lister(match, await realPathOf(logDirectory).catch(() => undefined))
+  await lister.walk(root, '', []).catch(error => lister.listing.errors.set(root, { name: '', error, isSelected: true }))
+  await lister.addRotatedTargets()
+  return lister.listing
+}
+
+class Lister {
+  readonly listing = emptyListing()
+  readonly #match: RegExp
+  readonly #logDirectory: string | undefined
+  /** For each folder that links point into, the name of the link to each target. */
+  readonly #targets = new Map<string, Map<string, string>>()
+
+  constructor(match: RegExp, logDirectory: string | undefined) {
+    this.#match = match
+    this.#logDirectory = logDirectory
+  }
+
+  /** `ancestors` has real paths, so that a link to one of them is no endless loop. */
+  async walk(folder: string, prefix: string, ancestors: readonly string[]): Promise<void> {
+    const realPath = await realPathOf(folder)
+    if (realPath === this.#logDirectory || ancestors.includes(realPath)) return
+    const descend = (path: string, name: string) =>
+      this.#attempt(path, name, false, () => this.walk(path, `${name}/`, [...ancestors, realPath]))
+
+    const visits: Promise<void>[] = []
+    for (const entry of await this.#read(folder)) {
+      const name = prefix + entry.name
+      const isSelected = this.#selects(name)
+      if (entry.isFile() && !isSelected) continue
+      const path = join(folder, entry.name)
+      const visit = async () => {
+        const isLinked = entry.isSymbolicLink()
+        const target = isLinked && isSelected ? await targetOf(path) : undefined
+        const stats = await statOf(path).catch(error => {
+          // Between a rotation and the next write, only the rotated files exist.
+          if (target !== undefined && isMissing(error)) this.#addTarget(target, name)
+          throw error
+        })
+        if (stats.isDirectory()) return descend(path, name)
+        if (!stats.isFile() || !isSelected) return
+        this.#add({ path, name, stats, isLinked })
+        if (target !== undefined) this.#addTarget(target, name)
+      }
+      visits.push(entry.isDirectory() ? descend(path, name) : this.#attempt(path, name, isSelected, visit))
+    }
+    await Promise.all(visits)
+  }
+
+  /** The target of a link is rotated in its own folder. Such a file gets the name of the link, with its own suffix. */
+  async addRotatedTargets(): Promise<void> {
+    const listTargets = async (folder: string, links: Map<string, string>) => {
+      for (const entry of await this.#read(folder)) {
+        const target = links.has(entry.name) ? entry.name : withoutRotationSuffix(entry.name)
+        const link = links.get(target)
+        if (link === undefined) continue
+        const path = join(folder, entry.name)
+        const name = link + entry.name.slice(target.length)
+        await this.#attempt(path, name, true, async () => {
+          const stats = await statOf(path)
+          if (entry.name === target) this.listing.keys.set(path, keyOf(path, stats))
+          else if (stats.isFile()) this.#add({ path, name, stats, isLinked: true })
+        })
+      }
+    }
+    await Promise.all(
+      Array.from(this.#targets, ([folder, links]) =>
+        this.#attempt(folder, [...links.values()][0]!, true, () => listTargets(folder, links)),
+      ),
+    )
+  }
+
+  async #read(folder: string) {
+    const [stats, entries] = await Promise.all([statOf(folder), entriesOf(folder)])
+    this.listing.folders.set(folder, stats)
+    return entries.filter(({ name }) => !IGNORED_NAME.test(name))
+  }
+
+  /** A path may be removed at any time, which is no error. */
+  #attempt(path: string, name: string, isSelected: boolean, action: () => Promise<void>): Promise<void> {
+    return action().catch(error => {
+      if (!isMissing(error)) this.listing.errors.set(path, { name, error, isSelected })
+    })
+  }
+
+  /** Unlike test(), search() ignores the state that the flags `g` and `y` keep. */
+  #selects(name: string): boolean {
+    return name.search(this.#match) >= 0 || withoutRotationSuffix(name).search(this.#match) >= 0
+  }
+
+  /** Of several names of a file, the same one must win in each listing. */
+  #add(file: ListedFile): void {
+    const key = keyOf(file.path, file.stats)
+    const other = this.listing.files.get(key)
+    const wins = other === undefined || (file.isLinked === other.isLinked ? file.path < other.path : other.isLinked)
+    if (wins) this.listing.files.set(key, file)
+    this.listing.keys.set(file.path, key)
+  }
+
+  #addTarget(target: string, link: string): void {
+    const links = this.#targets.get(dirname(target)) ?? new Map<string, string>()
+    const other = links.get(basename(target))
+    if (other === undefined || link < other) links.set(basename(target), link)
+    this.#targets.set(dirname(target), links)
+  }
+}

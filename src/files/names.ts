@@ -1,0 +1,39 @@
+/* A file's name is its path within the followed folder, with `/` as the separator. */
+import { hash } from './hash.js'
+
+/** A number or a date, `.gz`, or both, as in `app.log.1` and `app.log-20260101.gz`. */
+const ROTATION_SUFFIX = /([._-]\d[\dT:._-]{0,40})?(\.gz)?$/
+/** A producer id has no room for more. */
+const HASHED_FOLDERS = 6
+
+/** What a position keeps of a name, which may be longer than a producer id. */
+export interface Place {
+  /** One hash for each folder that leads to the file. */
+  readonly folders: string
+  /** A hash of the name without its rotation suffix. */
+  readonly stem: string
+  readonly isRotated: boolean
+}
+
+export function withoutRotationSuffix(name: string): string {
+  return name.replace(ROTATION_SUFFIX, '')
+}
+
+export function placeOf(name: string): Place {
+  const stem = withoutRotationSuffix(name)
+  return { folders: hashFolders(name.split('/').slice(0, -1)), stem: hash(stem, 8), isRotated: stem !== name }
+}
+
+/** Returns a test for the places at or below `name`. The followed folder itself has the empty name. */
+export function isWithin(name: string): (place: Place) => boolean {
+  const folders = name === '' ? '' : hashFolders(name.split('/'))
+  const { stem } = placeOf(name)
+  return place => place.folders.startsWith(folders) || place.stem === stem
+}
+
+function hashFolders(folders: readonly string[]): string {
+  return folders
+    .slice(0, HASHED_FOLDERS)
+    .map(folder => hash(folder, 4))
+    .join('')
+}

@@ -1,0 +1,165 @@
+/*
+ * The loop of one call. A *scan* lists the folder and visits each file that has changed, oldest first. Between two scans,
+ * change events lead to visits of files that are already identified.
+ */
+import { Inventory, type TrackedFile } from './inventory.js'
+import { listFolder } from './listing.js'
+import type { FilesReport } from './types.js'
+import { type Cause, type Context, Visitor } from './visitor.js'
+import { Watcher } from './watcher.js'
+
+const DEFAULT_SETTLE_MS = 10_000
+/** These keep the listings of an idle folder below 1% of a core, and those of a busy one at about 10%. */
+const MIN_POLL_MS = 1000
+const POLL_MS_PER_PATH = 10
+const MIN_PAUSE_MS_PER_PATH = 0.5
+/** How often a listing or a scan starts over because the folder has changed meanwhile. */
+const MAX_ATTEMPTS = 4
+const MAX_HEALTH_REASONS = 5
+
+export class Scanner {
+  readonly #root: string
+  readonly #context: Context
+  readonly #inventory: Inventory
+  readonly #visitor: Visitor
+  /** Undefined with `once`. */
+  readonly #watcher: Watcher | undefined
+
+  constructor(root: string, context: Context) {
+    const { positions, clock, signal, notify } = context
+    const { settleMs = DEFAULT_SETTLE_MS, once = false } = context.options
+    this.#root = root
+    this.#context = context
+    this.#inventory = new Inventory(positions, { settleMs, once, clock, notify })
+    this.#visitor = new Visitor(context, this.#inventory)
+    this.#watcher = once ? undefined : new Watcher(clock, signal)
+  }
+
+  /** Without `once`, it ends only by rejecting. */
+  async run(): Promise<void> {
+    const inventory = this.#inventory
+    const watcher = this.#watcher
+    try {
+      await this.#scan()
+      const failure = inventory.listing.errors.get(this.#root)
+      if (failure !== undefined) throw failure.error
+
+      // A later file of the same scan may have resolved a doubt.
+      if (watcher === undefined && inventory.due().length > 0) await this.#scan()
+      while (watcher !== undefined) {
+        await this.#followEvents(watcher)
+        await this.#scan()
+      }
+    } finally {
+      watcher?.close()
+      inventory.pendingDepartures()()
+    }
+  }
+
+  report(): FilesReport {
+    const { lagBytes, vanishedFiles } = this.#inventory
+    return { ...this.#visitor.counts, lagBytes, vanishedFiles, unread: this.#inventory.unread() }
+  }
+
+  /** One sentence for each condition that makes health() fail. */
+  problems(): string[] {
+    const { lagBytes, unread } = this.report()
+    const refused = unread.filter(file => file.isRefused)
+    const problems = refused.slice(0, MAX_HEALTH_REASONS).map(file => file.message)
+    if (refused.length > problems.length) problems.push(`${refused.length - problems.length} more files are not read.`)
+    if (this.#context.log.status === 'paused' && lagBytes > 0)
+      problems.push(`At least ${lagBytes} bytes in ${this.#root} wait for the log.`)
+    return problems
+  }
+
+  get #listedPaths(): number {
+    const { files, folders } = this.#inventory.listing
+    return files.size + folders.size
+  }
+
+  get #pollMs(): number {
+    return this.#context.options.pollMs ?? Math.max(MIN_POLL_MS, POLL_MS_PER_PATH * this.#listedPaths)
+  }
+
+  /** Returns when the next scan is due. */
+  async #followEvents(watcher: Watcher): Promise<void> {
+    const now = this.#context.clock.monotonic()
+    const times = { earliest: now + MIN_PAUSE_MS_PER_PATH * this.#listedPaths, latest: now + this.#pollMs }
+    for (let written = await watcher.next(times); written !== undefined; written = await watcher.next(times)) {
+      for (const path of written) {
+        const file = this.#inventory.fileAt(path)
+        if (file !== undefined && !(await this.#visit(file, 'event'))) watcher.requestListing()
+      }
+    }
+  }
+
+  async #scan(): Promise<void> {
+    const { positions, notify } = this.#context
+    const inventory = this.#inventory
+    let waiting: number
+    let forgotten: number
+    do {
+      for (let attempt = 1; ; attempt++) if (await this.#tryScan(attempt === MAX_ATTEMPTS)) break
+      waiting = inventory.waitingForRoom
+      forgotten = await positions.makeRoom(waiting)
+      if (forgotten > 0) notify('info', { count: forgotten }, 'the positions of missing files were forgotten')
+    } while (waiting > 0 && positions.hasRoom)
+
+    if (waiting > 0 && !inventory.isAtLimit) notify('warn', { count: waiting }, 'files wait for room in the log')
+    inventory.isAtLimit = waiting > 0
+  }
+
+  /** Returns false if a file was renamed or truncated meanwhile. */
+  async #tryScan(isLast: boolean): Promise<boolean> {
+    const inventory = this.#inventory
+    // A rotation during a listing can hide the old file from it, so a change counts only if the next listing agrees.
+    for (let attempt = 1; attempt <= MAX_ATTEMPTS; attempt++) {
+      this.#watcher?.reset()
+      if (!(await this.#list())) break
+    }
+
+    const logDepartures = inventory.pendingDepartures()
+    for (const [file, stats] of inventory.due().map(file => [file, file.stats] as const)) {
+      if (!inventory.isDue(file)) continue
+      // A file that was empty must wait for a listing that has the last lines of its predecessor.
+      if (stats.size === 0n) inventory.conclude(file, { name: file.name, stats, isSettled: false }, undefined)
+      else if (!(await this.#visit(file, isLast ? 'last listing' : 'listing'))) return false
+    }
+    logDepartures()
+    inventory.noteMissing()
+    return true
+  }
+
+  /** Returns whether files were added or removed. */
+  async #list(): Promise<boolean> {
+    const { log, options, signal } = this.#context
+    const listing = await listFolder(this.#root, options.match, log.name)
+    signal.throwIfAborted()
+    this.#watcher?.watch(listing.folders)
+    return this.#inventory.update(listing)
+  }
+
+  /** Keeps listing during a long visit. Otherwise a file could come and go unnoticed while the log is full. */
+  async #visit(file: TrackedFile, cause: Cause): Promise<boolean> {
+    let isVisiting = true
+    let listing: Promise<void> | undefined
+    const schedule = (): (() => void) =>
+      this.#context.clock.setTimer(() => {
+        // A listing rejects only after an abort, which ends the visit too.
+        listing = this.#list().then(
+          () => {
+            if (isVisiting) cancel = schedule()
+          },
+          () => undefined,
+        )
+      }, this.#pollMs)
+    let cancel = schedule()
+    try {
+      return await this.#visitor.visit(file, cause)
+    } finally {
+      isVisiting = false
+      cancel()
+      await listing
+    }
+  }
+}

@@ -1,0 +1,189 @@
+/* Visits one file: opens it, finds out which position it continues, and stores its new lines. */
+import type { Log } from '../core/backend.js'
+import type { Clock } from '../util/clock.js'
+import { batchLimit, readBatches } from './batches.js'
+import { type Content, contentOf } from './content.js'
+import { type Doubt, NO_ROOM, unreadable, unterminated } from './doubts.js'
+import { type Fingerprint, headOf, isSameFile, marksOf, mayBeSameFile, type Progress } from './fingerprint.js'
+import { continuesOwn, identify, PROOF_BYTES, type Subject } from './identity.js'
+import type { Inventory, Notify, TrackedFile } from './inventory.js'
+import { placeOf, withoutRotationSuffix } from './names.js'
+import { FileChanged, HEAD_BYTES, OpenFile, UnreadableFile } from './open-file.js'
+import type { Position, Positions } from './positions.js'
+import type { FollowFilesOptions } from './types.js'
+
+/**
+ * Only a fresh listing shows which files are gone, so a visit after an `'event'` cannot identify a file. After the
+ * `'last listing'` of a scan, a file that changes again is put off, so that it cannot hold up the others for ever.
+ */
+export type Cause = 'event' | 'listing' | 'last listing'
+
+/** What the parts of one call share. */
+export interface Context {
+  readonly log: Log<unknown, unknown>
+  readonly options: FollowFilesOptions
+  readonly positions: Positions
+  readonly clock: Clock
+  /** Aborts when the call must end, for any reason. */
+  readonly signal: AbortSignal
+  readonly notify: Notify
+}
+
+export class Visitor {
+  readonly counts = { entries: 0, invalidLines: 0, skippedFiles: 0 }
+  readonly #context: Context
+  readonly #inventory: Inventory
+  /** What was appended since the last wait for a commit. */
+  #queuedBytes = 0
+
+  constructor(context: Context, inventory: Inventory) {
+    this.#context = context
+    this.#inventory = inventory
+  }
+
+  /** Returns false if the folder must be listed again first. */
+  async visit(file: TrackedFile, cause: Cause): Promise<boolean> {
+    const { signal } = this.#context
+    const inventory = this.#inventory
+    const snapshot = () => ({ name: file.name, stats: file.stats, isSettled: inventory.isSettled(file) })
+    let found = snapshot()
+    let doubt: Doubt | undefined
+    signal.throwIfAborted()
+    try {
+      doubt = await OpenFile.use(file.path, signal, open => {
+        if (!inventory.isInodeOf(file, open.stats)) throw new FileChanged()
+        const isTruncated = open.stats.size < file.stats.size
+        inventory.observe(file, open.stats)
+        if (isTruncated) throw new FileChanged()
+        found = snapshot()
+        return this.#read(file, open, found.isSettled, cause)
+      })
+    } catch (error) {
+      if (!(error instanceof UnreadableFile)) throw error
+      signal.throwIfAborted()
+      if (error instanceof FileChanged && cause !== 'last listing') return false
+      doubt = unreadable(error)
+    }
+    inventory.conclude(file, found, doubt)
+    return true
+  }
+
+  async #read(file: TrackedFile, open: OpenFile, isSettled: boolean, cause: Cause): Promise<Doubt | undefined> {
+    const { options, positions } = this.#context
+    const inventory = this.#inventory
+    const location = { ...inventory.inodeOf(file), ...placeOf(file.name) }
+    let position = inventory.heldBy(file)
+
+    // A gzip file that was stored to its end is not decompressed again at a start or a rename.
+    if (open.gzipHash !== '' && open.gzipHash === position?.gzipHash) {
+      file.overheadBytes = open.size - position.offset
+      const { head, marks, gzipHash, offset, check } = position
+      await this.#relocate(position, { ...location, head, marks, gzipHash, offset, check })
+      return undefined
+    }
+    if (cause === 'event' && position === undefined) throw new FileChanged()
+
+    const content = await contentOf(open, file.overheadBytes)
+    file.overheadBytes = open.size - content.size
+    if (content.size === 0) return undefined
+    const keepsRest = content.gzipHash !== '' || (options.unterminated === 'keep' && isSettled)
+    const activePath = location.isRotated ? inventory.fileAt(withoutRotationSuffix(file.path))?.path : undefined
+    const subject: Subject = { ...location, content, isSettled, keepsRest, activePath }
+
+    if (position === undefined || !(await continuesOwn(subject, position))) {
+      if (cause === 'event') throw new FileChanged()
+      inventory.release(file)
+      file.position = undefined
+      const found = await this.#identify(file.path, subject)
+      if (found !== undefined && 'reason' in found) return found
+      if (found === undefined && !positions.hasRoom) return NO_ROOM
+      position = found ?? positions.create()
+      inventory.assign(file, position)
+    }
+
+    this.#logTakeover(file.path, subject, position)
+    if (content.size > position.offset) await open.sync()
+    await this.#store(file.path, subject, position)
+    return content.size > position.offset ? unterminated(content.size - position.offset) : undefined
+  }
+
+  /** Returns undefined for a new file. */
+  async #identify(path: string, subject: Subject): Promise<Position | Doubt | undefined> {
+    const { options, positions, signal, notify } = this.#context
+    const verdict = await identify(subject, positions.all, signal)
+    if (verdict.kind === 'continues') return verdict.position
+
+    let replaced = verdict.kind === 'new' ? verdict.replaces : undefined
+    if (verdict.kind === 'doubt') {
+      if (verdict.doubt.reason !== 'edited' || options.edited !== 'store') return verdict.doubt
+      replaced = verdict.doubt.position
+    }
+    if (replaced !== undefined && positions.hasRoom)
+      notify('warn', { path, offset: replaced.offset }, 'a file was replaced, and is stored from its start')
+    return undefined
+  }
+
+  /** The start of a file is skipped because another file had it. Only parts of the two were compared, so say so. */
+  #logTakeover(path: string, subject: Subject, position: Position): void {
+    const { offset } = position
+    if (offset === 0) return
+    const { notify } = this.#context
+    const isOtherInode = !mayBeSameFile(subject, position)
+    const isSmall = offset < PROOF_BYTES
+
+    if (isOtherInode && subject.content.size === offset) {
+      this.counts.skippedFiles++
+      const level = !isSmall && isRotatedCopy(subject, position) ? 'info' : 'warn'
+      notify(level, { path, offset }, 'a new file has the bytes of a stored one, and is skipped')
+    } else if (subject.stem !== position.stem && (isOtherInode || (isSmall && !isSameFile(subject, position)))) {
+      notify('warn', { path, offset }, 'a file is taken for a renamed copy')
+    }
+  }
+
+  async #store(path: string, subject: Subject, position: Position): Promise<void> {
+    const { log, clock, positions, notify, options } = this.#context
+    const { content, keepsRest } = subject
+    const reading = { log, clock, path, keepsRest, parse: options.parse, onInvalid: options.onInvalid }
+    const warnOfZeros = (offset: number) => notify('warn', { path, offset }, 'a file has a run of zero bytes')
+
+    for await (const batch of readBatches(content, position, reading)) {
+      if (position.offset === 0 && content.holeBytes > 0) warnOfZeros(0)
+      if (batch.zerosAt !== undefined) warnOfZeros(batch.zerosAt)
+      await positions.append(position, fingerprintAt(batch, subject, position), batch.entries, () => {
+        this.counts.entries += batch.entries.length
+        this.counts.invalidLines += batch.invalidLines
+      })
+
+      // The log's queue can be larger than a bounded log. Lines that do not fit yet are safer in their file.
+      this.#queuedBytes += batch.bytes
+      if (this.#queuedBytes >= batchLimit(log.sizeLimits)) {
+        await positions.committed(position)
+        this.#queuedBytes = 0
+      }
+    }
+    if (position.offset > 0) await this.#relocate(position, fingerprintAt(position, subject, position))
+  }
+
+  /** Stores a new inode or name of a file that has no new lines. */
+  async #relocate(position: Position, fingerprint: Fingerprint): Promise<void> {
+    const { positions } = this.#context
+    if (!positions.hasIdentity(position, fingerprint))
+      await positions.append(position, fingerprint, [], () => undefined)
+  }
+}
+
+function fingerprintAt({ offset, check }: Progress, subject: Subject, previous: Fingerprint): Fingerprint {
+  const { content, inode, birth, folders, stem, isRotated } = subject
+  const { head, marks } = previous.offset >= Math.min(offset, HEAD_BYTES) ? previous : startOf(content, offset)
+  const gzipHash = offset === content.size ? content.gzipHash : ''
+  return { inode, birth, folders, stem, isRotated, head, marks, gzipHash, offset, check }
+}
+
+function startOf(content: Content, offset: number) {
+  return { head: headOf(content, offset), marks: marksOf(content, offset) }
+}
+
+/** Whether this is what compression or copytruncate makes of a file. */
+function isRotatedCopy({ content, isRotated }: Subject, original: Position): boolean {
+  return isRotated && (content.gzipHash !== '' ? original.gzipHash === '' : !original.isRotated)
+}
