@@ -9,6 +9,7 @@ const JOBS = [
   'stream-processing',
   'store-and-forward',
   'webhooks',
+  'following-files',
   'exactly-once-ingestion',
   'durable-in-memory-state',
   'event-sourced-service',

@@ -1,10 +1,12 @@
 /* The rules for the application's callbacks: which must be synchronous, and in which async context they run. */
 import { AsyncLocalStorage } from 'node:async_hooks'
+import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { lastValueFrom, of } from 'rxjs'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { copyWal } from '../../src/admin/index.js'
+import { followFiles } from '../../src/files/index.js'
 import { forwardToHttp } from '../../src/http/index.js'
 import {
   aggregates,
@@ -137,6 +139,13 @@ function encodes(encoding: Encoding<unknown>): Routes {
   }
 }
 
+async function followOneLine(options: object): Promise<unknown> {
+  const folder = tempDirectory('callbacks')
+  onTestFinished(() => rmSync(folder, { recursive: true }))
+  writeFileSync(join(folder, 'a.log'), 'no JSON\n')
+  return followFiles(await emptyLog(), folder, { name: 'a', match: /./, once: true, ...options })
+}
+
 const schema = { '~standard': { version: 1, vendor: 'test', validate: rejecting } } as const
 const counter = { initial: () => 0, evolve: (count: number) => count + 1 }
 
@@ -145,6 +154,9 @@ const counter = { initial: () => 0, evolve: (count: number) => count + 1 }
  * promise, which is either awaited or, for a notification such as `onInvalid`, `onProgress` or a listener, ignored.
  */
 const SYNCHRONOUS: Record<string, Routes> = {
+  parse: { 'followFiles()': () => followOneLine({ parse: rejecting, onInvalid: forbidden }) },
+  // Unlike that of a stream, it may be the only record of a line, because no later call reads that line again.
+  onInvalid: { 'followFiles()': () => followOneLine({ onInvalid: rejecting }) },
   filter: {
     ...reads({ filter: rejecting }),
     'project()': async () => projection(await filledLog(), { filter: rejecting }),
