@@ -133,17 +133,18 @@ function encodes(encoding: Encoding<unknown>): Routes {
     'appendTo() with onInvalid': async () => lastValueFrom(of(1).pipe(appendTo(await log(), options))),
     'lines with onInvalid': async () =>
       pipeline(['1\n'], (await log()).writable({ ...options, input: 'lines', as: 'json' })),
+    'followFiles() with onInvalid': () => followOneLine({ ...options, parse: (data: string) => ({ data }) }, encoding),
     'emit() with onError': async () =>
       (await newStore(await log())).process(await filledLog(), 'c', (_, tx) => tx.emit(1), { onError: forbidden }),
     'save() of a snapshot': async () => newSnapshots(encoding).save(await filledLog(), 1, {}),
   }
 }
 
-async function followOneLine(options: object): Promise<unknown> {
+async function followOneLine(options: object, encoding?: Encoding<unknown>): Promise<unknown> {
   const folder = tempDirectory('callbacks')
   onTestFinished(() => rmSync(folder, { recursive: true }))
   writeFileSync(join(folder, 'a.log'), 'no JSON\n')
-  return followFiles(await emptyLog(), folder, { name: 'a', match: /./, once: true, ...options })
+  return followFiles(await emptyLog(encoding), folder, { name: 'a', match: /./, once: true, ...options })
 }
 
 const schema = { '~standard': { version: 1, vendor: 'test', validate: rejecting } } as const
