@@ -269,6 +269,24 @@ const CALLS: Call<Wal<string>>[] = [
         wal.waitForCommit(9, { signal }),
   },
   {
+    name: 'waitForDurable()',
+    needsWriter: true,
+    ...WAIT,
+    prepare:
+      ({ wal, signal }) =>
+      () =>
+        wal.waitForDurable(9, { signal }),
+  },
+  {
+    name: 'waitForProcessed() of the log',
+    needsWriter: true,
+    ...WAIT,
+    prepare:
+      ({ wal, signal }) =>
+      () =>
+        wal.waitForProcessed('c', 9, { signal }),
+  },
+  {
     name: 'waitForProcessed() of a consumer',
     ...WAIT,
     prepare:
