@@ -19,7 +19,8 @@ export interface Doubt {
 export const NO_ROOM: Doubt = {
   reason: 'limit',
   detail: `A log follows at most ${MAX_FILES} files, and fewer if it has many other producers`,
-  remedy: 'Remove old files that are not listed as unread, or follow some files with another log',
+  remedy:
+    'Move the oldest files out of the folder. Keep any that is then logged as vanished, because it was not stored',
 }
 
 export function unterminated(bytes: number): Doubt {

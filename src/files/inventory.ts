@@ -180,7 +180,8 @@ export class Inventory {
     for (const other of position.holder === undefined ? [] : this.#files.values())
       if (other === position.holder) other.visited = undefined
     file.position = position
-    position.holder = file
+    // A listing during the visit may have found the file gone.
+    position.holder = this.#files.get(file.key) === file ? file : undefined
     position.missingSince = undefined
   }
 

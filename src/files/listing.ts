@@ -35,7 +35,7 @@ export interface Listing {
 }
 
 /** Unique among the files that exist at one time. Some network file systems report 0 for every inode. */
-export function keyOf(path: string, { dev, ino }: Stats): string {
+function keyOf(path: string, { dev, ino }: Stats): string {
   return ino === 0n ? path : `${dev}:${ino}`
 }
 

@@ -184,6 +184,12 @@ describe('the call', () => {
     expect((await run()).entries).toBe(1)
   })
 
+  it('rejects if the log is already closed', async () => {
+    const { wal, run } = await setUp()
+    await wal.close()
+    await expect(run({ once: false })).rejects.toMatchObject({ code: 'WAL_CLOSED' })
+  })
+
   it('refuses a follower', async () => {
     const { wal, inbox } = await setUp()
     const follower = await followWal(wal.directory, { encoding: text() })

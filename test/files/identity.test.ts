@@ -1,5 +1,6 @@
 import * as fs from 'node:fs'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { gzipSync } from 'node:zlib'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { OpenFile } from '../../src/files/open-file.js'
@@ -80,6 +81,22 @@ describe('which file is which', () => {
     fs.truncateSync(path('a.log'))
     await run()
     expect(await stored()).toEqual(['a', 'b'])
+  })
+
+  it('reads the successor of a file that was removed while it was being identified', async () => {
+    const { wal, path, follow } = await setUp()
+    fs.writeFileSync(path('a.log.1'), 'old\n')
+    const { read } = OpenFile.prototype
+    const slow = vi.spyOn(OpenFile.prototype, 'read').mockImplementationOnce(async function (this: OpenFile, ...range) {
+      fs.rmSync(path('a.log.1'))
+      await sleep(300)
+      return read.apply(this, range)
+    })
+    onTestFinished(() => slow.mockRestore())
+    follow()
+    await wal.waitForCommit(1)
+    fs.writeFileSync(path('a.log'), 'new\n')
+    await eventually(() => expect(wal.committedIndex).toBe(2))
   })
 
   it('lists earlier cumulative exports as copies, also after a restart', async () => {
