@@ -70,7 +70,7 @@ it('runs every example, here or in an integration test', () => {
   const reached = new Set([
     ...Object.keys(STANDALONE),
     ...SENDERS.map(({ name }) => name),
-    ...examples.filter(name => integrationCode.includes(`'${name}.js'`)),
+    ...examples.filter(name => new RegExp(`'${name}\\.[jt]s'`).test(integrationCode)),
   ])
   // The loop also visits the modules that it adds.
   for (const name of reached) {

@@ -11,6 +11,8 @@ export const CAN_SHARE = !IS_WINDOWS
 export const HAS_FILE_MODES = !IS_WINDOWS
 /** The samples need `node:sqlite` with `isTransaction`, which Node.js 22.16 added. */
 export const HAS_SQLITE = process.versions.node.localeCompare('22.16', 'en', { numeric: true }) >= 0
+/** Node.js 22.18 runs a .ts file without a flag. It also has `node:sqlite`. */
+export const CAN_STRIP_TYPES = process.versions.node.localeCompare('22.18', 'en', { numeric: true }) >= 0
 
 /** Matches an error with this code. Windows reports the same failures with other codes, so any code matches there. */
 export function posixError(code: string): { code: string } {
