@@ -1,0 +1,43 @@
+// An HTTP intake. POST /orders stores a JSON array whole or not at all, and once for each Idempotency-Key. GET /totals
+// sums the orders, and GET /feed sends the latest ones as they arrive. intake-sqlite.ts does the same with SQLite alone.
+import { createServer, type IncomingMessage } from 'node:http'
+import { DatabaseSync } from 'node:sqlite'
+import { json as readJson } from 'node:stream/consumers'
+import { json, openWal, readModel } from 'walrus-wal'
+import { sendEvents } from 'walrus-wal/http'
+
+type Order = { item: string; quantity: number }
+const isOrder = (order: Order) =>
+  typeof order?.item === 'string' && Number.isInteger(order.quantity) && order.quantity > 0 && order.quantity <= 1e6
+
+const retention = { maxBytes: 64 << 20, holdForConsumers: ['totals'] }
+const wal = await openWal('data/orders', { encoding: json<Order>(), retention })
+const database = new DatabaseSync('data/totals.db', { timeout: 10_000 })
+database.exec('PRAGMA journal_mode = WAL; CREATE TABLE IF NOT EXISTS totals (item TEXT PRIMARY KEY, sum REAL)')
+const add = database.prepare('INSERT INTO totals VALUES (?, ?) ON CONFLICT DO UPDATE SET sum = sum + excluded.sum')
+const totals = readModel(wal, { database, apply: ({ data }) => add.run(data.item, data.quantity) })
+
+async function store(request: IncomingMessage): Promise<number> {
+  const key = String(request.headers['idempotency-key'] ?? '')
+  if (!/^[\w-]{1,200}$/.test(key) || !(Number(request.headers['content-length']) <= 65_536)) return 400
+  const orders = await readJson(request).catch(() => null)
+  if (!Array.isArray(orders) || !orders.every(isOrder)) return 400
+  const batch = orders.map(({ item, quantity }) => ({ item, quantity }))
+  await wal.appendBatch(batch, { key, expectedVersion: 0 }).catch(error => {
+    if (error.code !== 'WAL_WRONG_EXPECTED_VERSION') throw error // Otherwise, an earlier attempt has stored them.
+  })
+  return 200
+}
+
+createServer(async (request, response) => {
+  try {
+    if (request.url === '/feed') return await sendEvents(wal, request, response)
+    if (request.url !== '/totals') return response.writeHead(await store(request)).end()
+    await totals.catchUp()
+    return response.end(JSON.stringify(database.prepare('SELECT * FROM totals').all()))
+  } catch (error) {
+    console.error(error)
+    return response.writeHead(503).end()
+  }
+}).listen(Number(process.argv[2] ?? 8080), '127.0.0.1')
+await totals.run('totals')

@@ -1,0 +1,207 @@
+// Runs each program of the README's comparison and its twin on SQLite, with the same input and expectations, and a kill.
+import { type ChildProcess, execFile, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import * as fs from 'node:fs'
+import { get } from 'node:http'
+import { createRequire } from 'node:module'
+import { type AddressInfo, createServer } from 'node:net'
+import { join } from 'node:path'
+import { promisify } from 'node:util'
+import { beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
+import { followWal, json } from 'walrus-wal'
+import { CAN_STRIP_TYPES, IS_LINUX } from '../helpers/platform.js'
+import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { workingDirectory } from './harness.js'
+
+const until = <T>(check: () => T | Promise<T>) => vi.waitFor(check, { timeout: 60_000, interval: 20 })
+const numbers = (count: number) => Array.from({ length: count }, (_, n) => n)
+
+/** Returns a function that kills the process. */
+function killer(child: ChildProcess): () => Promise<unknown> {
+  const closed = once(child, 'close')
+  const kill = async () => void (await Promise.all([child.kill('SIGKILL'), closed]))
+  onTestFinished(kill)
+  return kill
+}
+
+function start(program: string, cwd: string, argument: string) {
+  const args = ['--no-warnings', fromRoot('examples', program), argument]
+  return killer(spawn(process.execPath, args, { cwd, stdio: ['ignore', 'ignore', 'inherit'] }))
+}
+
+function query<Row>(path: string, sql: string): Row[] {
+  const { DatabaseSync } = createRequire(import.meta.url)('node:sqlite') as typeof import('node:sqlite')
+  const database = new DatabaseSync(path, { timeout: 10_000 })
+  try {
+    return database.prepare(sql).all() as Row[]
+  } finally {
+    database.close()
+  }
+}
+
+async function startServer(program: string) {
+  const probe = createServer().listen(0, '127.0.0.1')
+  await once(probe, 'listening')
+  const { port } = probe.address() as AddressInfo
+  await once(probe.close(), 'close')
+
+  const cwd = workingDirectory()
+  let kill = start(program, cwd, String(port))
+  return {
+    /** Repeats the request until it gets an answer, as a client would. */
+    send: (path: string, init?: RequestInit) => until(() => fetch(`http://127.0.0.1:${port}${path}`, init)),
+    async restart() {
+      await kill()
+      kill = start(program, cwd, String(port))
+    },
+  }
+}
+
+/** Starts two sites under logrotate, with the settings of Debian's package. */
+async function startNginx(root: string) {
+  const logs = join(root, 'logs')
+  fs.mkdirSync(logs, { mode: 0o755 })
+  const temporary = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi'].map(name => `${name}_temp_path ${root}/temp;`)
+  const servers = ['shop', 'blog'].map(
+    site => `server { listen unix:${root}/${site}.sock; access_log ${logs}/${site}.access.log;
+      location / { return 200; } location /missing { return 404; } }`,
+  )
+  const http = [...temporary, ...servers].join('\n')
+  fs.writeFileSync(`${root}/nginx.conf`, `daemon off; master_process off; pid ${root}/pid; events {} http { ${http} }`)
+  killer(spawn('nginx', ['-e', '/dev/null', '-c', `${root}/nginx.conf`], { stdio: 'ignore' }))
+
+  const rules = ['rotate 14', 'create', 'compress', 'delaycompress', 'sharedscripts']
+  const reopen = ['postrotate', `kill -USR1 $(cat ${root}/pid)`, 'endscript']
+  fs.writeFileSync(`${root}/rotate.conf`, [`${logs}/*.log {`, ...rules, ...reopen, '}\n'].join('\n'), { mode: 0o644 })
+
+  const request = (site: string, path: string) =>
+    new Promise((resolve, reject) => {
+      const options = { socketPath: `${root}/${site}.sock`, path, agent: false }
+      get(options, response => response.resume().on('end', resolve)).on('error', reject)
+    })
+  const rotate = () => promisify(execFile)('logrotate', ['-f', '-s', `${root}/state`, `${root}/rotate.conf`])
+  return { logs, request, rotate }
+}
+
+/** Reads a feed until it has sent `count` events. */
+async function readFeed(response: Response, count: number) {
+  let text = ''
+  const events = () => Array.from(text.matchAll(/^id: (.+)\ndata: (.+)\n\n/gm))
+  for await (const chunk of response.body!.pipeThrough(new TextDecoderStream())) {
+    text += chunk
+    if (events().length >= count) break
+  }
+  return events().map(([, id, line]) => ({ id: id!, data: JSON.parse(line!).data }))
+}
+
+describe.runIf(CAN_STRIP_TYPES && IS_LINUX)('the programs of the comparison', () => {
+  beforeAll(assertBuildIsFresh)
+
+  it.each(['comparison/nginx.ts', 'comparison/nginx-sqlite.ts'])(
+    '%s stores and counts each request once',
+    async program => {
+      const cwd = workingDirectory()
+      const { logs, request, rotate } = await startNginx(cwd)
+      const sent: string[] = []
+      async function send(site: string, path: string) {
+        await until(() => request(site, path))
+        sent.push(`${site} ${path}`)
+      }
+      async function browse(round: number) {
+        for (const n of numbers(30))
+          for (const site of ['shop', 'blog']) await send(site, `/${n % 3 ? site : 'missing'}/${round}/${n}`)
+      }
+      const view = join(cwd, 'data/hits.db')
+      const counted = () =>
+        until(() => expect(query(view, 'SELECT sum(count) AS n FROM hits')).toEqual([{ n: sent.length }]))
+
+      // Both logs begin with the same request.
+      await browse(1)
+      let kill = start(program, cwd, logs)
+      await counted()
+      await rotate()
+      await browse(2)
+      await counted()
+      // The file that was being read grows, and is compressed, while the program is down.
+      await Promise.all([browse(3), kill()])
+      for (const round of [4, 5]) {
+        await rotate()
+        await browse(round)
+      }
+      kill = start(program, cwd, logs)
+      await browse(6)
+      await counted()
+      await kill()
+
+      const hits = query<object>(view, 'SELECT * FROM hits ORDER BY site, status').map(row =>
+        Object.values(row).join(' '),
+      )
+      expect(hits).toEqual(['blog 200 120', 'blog 404 60', 'shop 200 120', 'shop 404 60'])
+
+      type Request = { site: string; line: string }
+      async function readLog(): Promise<Request[]> {
+        await using log = await followWal(join(cwd, 'data/requests'), { encoding: json<Request>() })
+        return (await log.replay().toArray()).map(({ data }) => data)
+      }
+      const stored = program.includes('sqlite') ? query<Request>(view, 'SELECT * FROM requests') : await readLog()
+      expect(stored.map(({ site, line }) => `${site} ${/GET (\S+)/.exec(line)![1]}`).sort()).toEqual(sent.sort())
+    },
+  )
+
+  it.each(['comparison/intake.ts', 'comparison/intake-sqlite.ts'])(
+    '%s stores each request once, and resumes its feed',
+    async program => {
+      const { send, restart } = await startServer(program)
+      const post = async (key: string, body: string) =>
+        (await send('/orders', { method: 'POST', headers: { 'idempotency-key': key }, body })).status
+      const ordersOf = (n: number) => ['tea', 'milk'].map(item => ({ item, quantity: n + 1 }))
+      const order = (n: number) => post(`key-${n}`, JSON.stringify(ordersOf(n)))
+
+      const invalid = [
+        '[{"item":"tea","quantity":1},{"item"',
+        '[{"item":"tea","quantity":1},null]',
+        '[{"item":"tea","quantity":1e300}]',
+        '[{"item":"tea","quantity":[1]}]',
+      ]
+      for (const body of invalid) expect(await post('key-0', body)).toBe(400)
+      expect(await order(0)).toBe(200)
+      const first = await readFeed(await send('/feed'), 2)
+      expect(first.map(({ data }) => data)).toEqual(ordersOf(0))
+
+      // Every request is sent twice, and the kill comes while they are in progress.
+      const attempts = numbers(100).map(n => order(n >> 1))
+      await attempts[10]
+      await restart()
+      expect(new Set(await Promise.all([...attempts, ...numbers(50).map(order)]))).toEqual(new Set([200]))
+
+      const feed = await send('/feed', { headers: { 'last-event-id': first[1]!.id } })
+      expect(await order(50)).toBe(200)
+      const rest = (await readFeed(feed, 100)).map(({ data }) => data).sort((a, b) => a.quantity - b.quantity)
+      expect(rest).toEqual(numbers(51).slice(1).flatMap(ordersOf))
+      expect(await (await send('/totals')).json()).toEqual(['tea', 'milk'].map(item => ({ item, sum: (51 * 52) / 2 })))
+    },
+  )
+
+  it.each(['comparison/ledger.ts', 'comparison/ledger-sqlite.ts'])(
+    '%s makes each transfer once, and overdraws no account',
+    async program => {
+      const { send, restart } = await startServer(program)
+      const post = async (path: string) => (await send(path, { method: 'POST' })).status
+      expect(await post('/salary/bank/ada/300')).toBe(200)
+
+      const gift = (n: number) => post(`/gift${n}/ada/bob/10`)
+      const attempts = numbers(40).map(gift)
+      await Promise.race(attempts)
+      await restart()
+      const statuses = await Promise.all(attempts)
+      expect(statuses.toSorted()).toEqual(numbers(40).map(n => (n < 30 ? 200 : 409)))
+      expect(await Promise.all(numbers(40).map(gift))).toEqual(statuses)
+
+      expect(await (await send('/balances')).json()).toEqual([
+        { account: 'bank', cents: -300 },
+        { account: 'ada', cents: 0 },
+        { account: 'bob', cents: 300 },
+      ])
+    },
+  )
+})
