@@ -40,7 +40,7 @@ const esbuild =
 function webpack() {
   project.write(
     'webpack.config.mjs',
-    `export default { target: 'node', mode: 'production', entry: './smoke.mjs', output: { path: ${JSON.stringify(outputPath('.'))}, filename: 'webpack.cjs' } }`,
+    `export default { target: 'node', mode: 'production', optimization: { minimize: false }, entry: './smoke.mjs', output: { path: ${JSON.stringify(outputPath('.'))}, filename: 'webpack.cjs' } }`,
   )
   return bundled(outputPath('webpack.cjs'), project.bin('webpack'), '--config', 'webpack.config.mjs')
 }
