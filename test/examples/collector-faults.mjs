@@ -1,20 +1,15 @@
 // Preloaded into the collector with --import. The program runs unchanged, but gets the functions below in place of the
 // real ones: a small log, short intervals, and a live view that is so slow that retention overtakes it.
-import { registerHooks } from 'node:module'
 import { setTimeout as sleep } from 'node:timers/promises'
 import * as rxjs from 'rxjs'
 import * as walrus from 'walrus-wal'
 import * as observables from 'walrus-wal/rxjs'
+import { replaceImports } from './replace-imports.mjs'
 
 export { concatMap, defer, fromEvent, retry, scan, startWith, takeUntil, timer } from 'rxjs'
 export { json } from 'walrus-wal'
 
-const REPLACED = ['rxjs', 'walrus-wal', 'walrus-wal/rxjs']
-
-registerHooks({
-  resolve: (specifier, context, next) =>
-    next(REPLACED.includes(specifier) && context.parentURL.endsWith('/collector.ts') ? import.meta.url : specifier),
-})
+replaceImports(['rxjs', 'walrus-wal', 'walrus-wal/rxjs'], import.meta.url)
 
 const { timeout } = AbortSignal
 AbortSignal.timeout = ms => timeout(Number(process.env.DEADLINE_MS ?? ms))

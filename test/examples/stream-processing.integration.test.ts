@@ -1,9 +1,9 @@
 // Kills the example of docs/guides/stream-processing.md, and compares its results with a model.
-import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
 import { json, openWal } from 'walrus-wal'
 import type { Flight, Weather } from '../../examples/stream-processing/flight-pipelines.js'
+import { HAS_MODULE_HOOKS } from '../helpers/platform.js'
 import { runNode } from '../helpers/process.js'
 import { compileExamples } from './compile.js'
 import { alertsOf, daysOf, joinOf, sessionsOf, sorted } from './flight-models.js'
@@ -12,41 +12,14 @@ import { workingDirectory } from './harness.js'
 /** A kill at a changelog's commit comes before that transaction's results, and one at an output's before its checkpoint. */
 const VICTIMS = ['flights', 'alerts-state', 'alerts', 'days-state', 'days', 'sessions', 'joined-state', 'joined']
 
-/** Kills the process at an early commit of the log in argv, not counting recovery. Small chunks leave work for the next run. */
-const SABOTAGE = `
-  import * as walrus from 'walrus-wal'
-  import * as stores from 'walrus-wal/state-store'
-  const { json } = walrus
-  let commitsLeft = Infinity
-  async function openWal(directory, options) {
-    const wal = await walrus.openWal(directory, options)
-    return wal.on('commit', () => {
-      if (directory.endsWith('/' + process.argv[2]) && --commitsLeft === 0) process.kill(process.pid, 'SIGKILL')
-    })
-  }
-  async function openStateStore(changelog, options) {
-    const store = await stores.openStateStore(changelog, options)
-    return {
-      close: () => store.close(),
-      update: change => store.update(change),
-      process(...args) {
-        commitsLeft = process.argv[2] === 'flights' ? 1 : 2
-        return store.process(...args, { chunkMaxBytes: 8192 })
-      },
-    }
-  }`
+const FAULTS = ['--import', new URL('stream-processing-faults.mjs', import.meta.url).href]
 
-it('stores each result once through kills', async () => {
+it.runIf(HAS_MODULE_HOOKS)('stores each result once through kills', async () => {
   const program = join(await compileExamples('stream-processing'), 'stream-processing/flight-delays.js')
-  const sabotaged = program.replace(/js$/, 'sabotaged.js')
-  writeFileSync(
-    sabotaged,
-    readFileSync(program, 'utf8').replace(/^import .* from 'walrus-wal';\nimport .*state-store';/m, SABOTAGE),
-  )
-
   const cwd = workingDirectory()
   const run = (...args: string[]) => runNode(args, { cwd, timeoutMs: 100_000 })
-  for (const victim of VICTIMS) expect(await run(sabotaged, victim), victim).toEqual({ ended: 'SIGKILL', output: '' })
+  for (const victim of VICTIMS)
+    expect(await run(...FAULTS, program, victim), victim).toEqual({ ended: 'SIGKILL', output: '' })
   const { ended, output } = await run(program)
   expect(ended, output).toBe(0)
 
