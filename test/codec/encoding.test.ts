@@ -3,6 +3,7 @@ import { Packr } from 'msgpackr'
 import * as v from 'valibot'
 import { describe, expect, test } from 'vitest'
 import { z } from 'zod'
+import { z as z3 } from 'zod/v3'
 import { bytes, decodeData, encodeData, json, text } from '../../src/codec/encodings/encoding.js'
 import type { WalError } from '../../src/core/errors.js'
 import type { Encoding, StandardSchema } from '../../src/core/types/entries.js'
@@ -147,7 +148,13 @@ test('lists every schema issue', () => {
 test('rejects an asynchronous schema without an unhandled rejection', async () => {
   const validate = () => Promise.reject(new Error('late'))
   const rejecting = { '~standard': { version: 1, vendor: 'test', validate } } as StandardSchema<string>
-  for (const schema of [rejecting, z.string().refine(async () => true)]) {
+  const ofZod: StandardSchema<string>[] = [
+    z.string().refine(async () => true),
+    z.string().transform(async text => text),
+    z3.string().refine(async () => true),
+    z3.string().transform(async text => text),
+  ]
+  for (const schema of [rejecting, ...ofZod]) {
     expect(captureError(() => encodeData(json({ schema }), 'x'))).toBeInstanceOf(TypeError)
   }
   await new Promise(resolve => setImmediate(resolve))
