@@ -261,6 +261,13 @@ describe('the async context of the caller', () => {
     expect(seen.sort()).toEqual(['north as north', 'south as south'])
   })
 
+  test('is that of the upcast of transform(), whoever writes to it', async () => {
+    const wal = await emptyLog(json({ upcast: () => tenant.getStore() }))
+    const stream = tenant.run('reader', () => wal.transform())
+    tenant.run('writer', () => stream.end(1))
+    expect(await stream.toArray()).toMatchObject([{ data: 'reader' }])
+  })
+
   test('is that of decide(), also after a conflict', async () => {
     const counters = aggregates(await emptyLog(), counter)
     await asEachTenant(name =>
