@@ -32,7 +32,11 @@ async function write(encoding: Encoding<unknown>) {
   const orders = await openWal(join(root, 'orders'), { encoding: json() })
   onTestFinished(() => orders.close())
   await snapshotStore(join(root, 'snapshots'), { encoding }).save(orders, await orders.append(1), value)
-  return { log, orders, snapshots: () => snapshotStore(join(root, 'snapshots')) }
+  return {
+    log,
+    orders,
+    snapshots: (encoding?: Encoding<unknown>) => snapshotStore(join(root, 'snapshots'), { encoding }),
+  }
 }
 
 const OPENERS = {
@@ -69,15 +73,12 @@ describe.each(Object.entries(BUN_HEADERS))("what Bun has written after %s, and n
     return write({ ...structured(), name: 'structured' })
   }
 
-  test.each(Object.entries(OPENERS))('is read by Bun with %s', async (_call, open) => {
-    await using wal = await open((await writeEarlier()).log)
+  test('is read by Bun under that name', async () => {
+    const { log, orders, snapshots } = await writeEarlier()
+    const encoding = { ...structured(), name: 'structured' }
+    await using wal = await openWal(log, { encoding })
     expect((await wal.get(1)).data).toEqual(value)
-  })
-
-  test('is loaded and kept by Bun as a snapshot', async () => {
-    const { orders, snapshots } = await writeEarlier()
-    expect((await snapshots().load(orders))?.state).toEqual(value)
-    expect(await snapshots().prune(orders)).toEqual({ deleted: [], retainFrom: 2 })
+    expect((await snapshots(encoding).load(orders))?.state).toEqual(value)
   })
 
   test('fails on Node.js with an error that names the cause', async () => {

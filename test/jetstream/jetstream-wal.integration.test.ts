@@ -4,6 +4,7 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import { afterAll, describe, expect, it, onTestFinished } from 'vitest'
 import { copyWal } from '../../src/admin/copy.js'
 import { json, text } from '../../src/codec/encodings/encoding.js'
+import { structured } from '../../src/codec/encodings/structured.js'
 import { followJetStreamWal } from '../../src/jetstream/follow.js'
 import { type JetStreamWalOptions, openJetStreamWal } from '../../src/jetstream/open.js'
 import { JETSTREAM_UNSUPPORTED } from '../../src/jetstream/support.js'
@@ -107,6 +108,19 @@ describe('openJetStreamWal()', () => {
     expect(reopened.consumer('view.one').checkpointIndex).toBe(2)
     await reopened.deleteConsumer('view.one')
     expect(reopened.consumer('view.one').checkpointIndex).toBe(0)
+  })
+
+  it("names the runtime as the cause if it is given Bun's structured() log, and leaves that log's writer alone", async () => {
+    const name = uniqueName()
+    const ofBun = { ...structured(), name: 'structured-bun' }
+    await using wal = await openJetStreamWal(nats.nc, name, { encoding: ofBun, durability: 'quorum' })
+    const refusal = { code: 'WAL_MISMATCH', message: expect.stringMatching(/runtime.*Bun.*json\(\)/) }
+
+    const encoding = structured()
+    await expect(openJetStreamWal(nats.nc, name, { encoding, durability: 'quorum' })).rejects.toMatchObject(refusal)
+    await expect(followJetStreamWal(nats.nc, name, { encoding })).rejects.toMatchObject(refusal)
+    await expect(followJetStreamWal(nats.nc, name, { encoding: 'stored' })).rejects.toMatchObject(refusal)
+    expect(await wal.append(1)).toBe(1)
   })
 
   it('runs a consumer and seeks by timestamp', async () => {

@@ -1,7 +1,7 @@
 /* structured() stores the output of v8.serialize(), which Bun implements with another format. Each has its own name. */
 
-export const V8_NAME = 'structured'
-export const BUN_NAME = 'structured-bun'
+const V8_NAME = 'structured'
+const BUN_NAME = 'structured-bun'
 
 /** V8's format starts with this tag. Bun's starts with its version, as a little-endian u32. */
 const V8_VERSION_TAG = 0xff
@@ -12,7 +12,8 @@ export const OTHER_RUNTIME =
   'structured() stores the format of the runtime, and that of Bun differs from that of Node.js and Deno. Use the runtime that wrote the data. To be able to switch, store it with json()'
 
 export function nameOfFormat(serialized: Buffer): string {
-  return serialized[0] === V8_VERSION_TAG && !hasBunEnvelope(serialized) ? V8_NAME : BUN_NAME
+  const hasEnvelope = serialized.toString('latin1', 0, BUN_ENVELOPE.length) === BUN_ENVELOPE
+  return serialized[0] === V8_VERSION_TAG && !hasEnvelope ? V8_NAME : BUN_NAME
 }
 
 export function isStructured(name: string): boolean {
@@ -22,15 +23,4 @@ export function isStructured(name: string): boolean {
 /** Returns the advice for two names that differ, if the runtime is the reason. */
 export function runtimeAdvice(stored: string, own: string): string | undefined {
   return isStructured(stored) && isStructured(own) ? OTHER_RUNTIME : undefined
-}
-
-/** Whether data named `stored` is that of the encoding `own`, from when Bun's format was still named like V8's. */
-export function hasEarlierName(stored: string, own: string, payload: Buffer): boolean {
-  if (stored !== V8_NAME || own !== BUN_NAME) return false
-  // Not being V8's format proves nothing, because another encoding may wrap structured() and keep its name.
-  return hasBunEnvelope(payload) || (payload.length >= 4 && payload.readUInt32LE(0) < V8_VERSION_TAG)
-}
-
-function hasBunEnvelope(serialized: Buffer): boolean {
-  return serialized.toString('latin1', 0, BUN_ENVELOPE.length) === BUN_ENVELOPE
 }
