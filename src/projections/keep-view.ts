@@ -30,7 +30,7 @@ export async function keepView<T>(
   const runOptions: RunOptions<T> = {
     ...{ signal, handlerTimeoutMs, chunkMaxEntries, chunkMaxBytes, retry, [RUN_HOOKS]: hooks },
     wholeBatches: true,
-    onError: (error, _entries, { attempt }) => run!.onError(error, attempt),
+    onError: (error, _entries, { attempt, canSplit = false }) => run!.onError(error, attempt, canSplit),
   }
 
   try {

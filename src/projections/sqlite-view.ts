@@ -23,8 +23,6 @@ export function sqliteView<T>(tables: SqliteTables<T>, name: string): View<T> {
 
   return {
     call: 'run()',
-    // SQLite has no rate limit, so the search for a bad entry need not wait.
-    attemptsPerSize: 1,
     readPosition: () => ifOpen(() => tables.position()),
 
     async apply(entries, { signal, entryId }, call) {
@@ -53,7 +51,8 @@ export function sqliteView<T>(tables: SqliteTables<T>, name: string): View<T> {
         tables.sync()
       }),
 
-    // The errors that `apply` and `onDelete` throw are wrapped, so they have no code.
+    // The errors that `apply` and `onDelete` throw are wrapped, so they have the entry's index and no code.
+    blamesEntry: error => Object(error).index !== undefined,
     isFatal: error => FATAL_CODES.includes(Object(error).code),
   }
 }

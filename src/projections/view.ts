@@ -8,12 +8,12 @@ export type ViewChunk<T> = Parameters<ProjectOptions<T>['apply']>[0]
 export interface View<T> extends Pick<ProjectOptions<T>, 'readPosition'> {
   /** The public function that keeps it, for messages. */
   readonly call: 'project()' | 'run()'
-  /** A chunk is halved once it has failed this often in a row. Until then, it is repeated after the backoff. */
-  readonly attemptsPerSize: number
   /** As {@link ProjectOptions.apply}. If it stores an earlier position than that of the chunk, it tells `call`. */
   apply(entries: ViewChunk<T>, context: HandlerContext, call: PartialCall): PromiseLike<boolean> | boolean
   /** Makes every commit so far survive power loss. Absent if a commit does that by itself. */
   sync?(): void
+  /** Whether an error of apply() is known to be about an entry, so that the chunk is halved at once. */
+  blamesEntry?(error: unknown): boolean
   /** Whether an error of these functions ends the run, because no retry can help. */
   isFatal?(error: unknown): boolean
 }

@@ -37,13 +37,16 @@ function slidingWindow(count: number, windowMs: number): Limit {
   }
 }
 
-/** `share` is the part of a chunk that each transaction must still carry. Five attempts cover 1.5 s. */
+/** Five attempts cover 1.5 s. Behind a slower limit, project() halves until it has seen the limit's error pass. */
 const LIMITS = [
-  { name: 'a token bucket', create: () => tokenBucket(3, 500), share: 1 },
-  { name: 'one transaction a second', create: () => tokenBucket(1, 1000), share: 1 },
-  { name: 'a quota for each second', create: () => fixedWindow(2, 1000), share: 1 },
-  { name: 'a sliding window that counts refusals', create: () => slidingWindow(2, 1000), share: 1 },
-  { name: 'one transaction in 2 s', create: () => tokenBucket(1, 2000), share: 1 / 2 },
+  { name: 'a token bucket', create: () => tokenBucket(3, 500) },
+  { name: 'one transaction a second', create: () => tokenBucket(1, 1000) },
+  { name: 'a quota for each second', create: () => fixedWindow(2, 1000) },
+  { name: 'a sliding window that counts refusals', create: () => slidingWindow(2, 1000) },
+  { name: 'one transaction in 2 s', create: () => tokenBucket(1, 2000) },
+  { name: 'one transaction in 10 s', create: () => tokenBucket(1, 10_000) },
+  { name: 'one transaction a minute', create: () => tokenBucket(1, 60_000) },
+  { name: 'a quota for each minute', create: () => fixedWindow(3, 60_000) },
 ]
 
 async function start(admits: Limit, isBad = (_entries: readonly { index: number }[]) => false) {
@@ -51,7 +54,10 @@ async function start(admits: Limit, isBad = (_entries: readonly { index: number 
   const wal = await filled(0, { clock })
   await Promise.all(range(1, TOTAL).map(() => wal.append('e')))
   const view = new ModelView()
-  view.fault = entries => (admits(clock.monotonic()) && !isBad(entries) ? undefined : 'refused')
+  view.fault = entries => {
+    if (!admits(clock.monotonic())) throw new Error(`Too many requests at ${clock.monotonic()} ms`)
+    return isBad(entries) ? 'refused' : undefined
+  }
   // The view answers at once, or the clock would jump to the periodic check while a call is in flight.
   const options = { chunkMaxEntries: CHUNK, retry: undefined, readPosition: () => view.position, apply: view.applyNow }
   const run = view.start(wal, 'view', options)
@@ -59,15 +65,14 @@ async function start(admits: Limit, isBad = (_entries: readonly { index: number 
   return { wal, view, run, sizes }
 }
 
-describe.each(LIMITS)('behind $name', ({ create, share }) => {
+describe.each(LIMITS)('behind $name', ({ create }) => {
   it('keeps its transactions large', async () => {
     const { view, run, sizes } = await start(create())
     await until(() => view.indexes.length === TOTAL || sizes().length > 40)
     await run.stop()
     expect(view.indexes.length).toBe(TOTAL)
-    // A chunk also ends where a read of the log does, which adds a few. A slower limit also halves the rest at the end.
-    const extra = share === 1 ? 2 : 3 + Math.log2(CHUNK)
-    expect(sizes().length).toBeLessThanOrEqual(TOTAL / (share * CHUNK) + extra)
+    // A chunk also ends where a read of the log does, which adds up to two. The first refusal can cost one more.
+    expect(sizes().length).toBeLessThanOrEqual(TOTAL / CHUNK + 3)
   })
 
   it('stops before a bad entry, names it, and returns to large transactions once it passes', async () => {
@@ -82,15 +87,17 @@ describe.each(LIMITS)('behind $name', ({ create, share }) => {
     await run.caughtUp()
     await run.stop()
     expect(view.indexes).toEqual(range(1, TOTAL))
-    expect(sizes()[before + 1]).toBeGreaterThanOrEqual(share * CHUNK)
+    expect(sizes().slice(before)).toContain(CHUNK)
   })
 })
 
-it('loses one transaction of a quota for each minute', async () => {
-  const { run, sizes } = await start(fixedWindow(3, 60_000))
-  await run.caughtUp()
+it('finds a bad entry whose error has gone away before', async () => {
+  let calls = 0
+  const isBad = (entries: readonly { index: number }[]) => calls++ === 0 || entries.some(({ index }) => index === 683)
+  const { wal, view, run } = await start(() => true, isBad)
+  await until(() => view.indexes.length === 682 && view.sizes.at(-1) === 1)
+  expect(wal.consumers()[0]).toMatchObject({ failedIndex: 683 })
   await run.stop()
-  expect(sizes().slice(0, 8)).toEqual([CHUNK, CHUNK, CHUNK, 1, CHUNK, CHUNK, 1, CHUNK])
 })
 
 it('finds the size that a server accepts, also behind a token bucket', async () => {

@@ -8,6 +8,7 @@ import { followWal, health, json, type Wal } from '../../src/index.js'
 import { shareWal } from '../../src/shared/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { systemClock } from '../../src/util/clock.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { directory, type LogOptions, openLog } from '../helpers/open-log.js'
 import { CAN_SHARE } from '../helpers/platform.js'
@@ -95,6 +96,21 @@ export function runSuite(connect: (path: string) => Database): void {
     await model.catchUp()
 
     expect(await sumsIn(afterPowerLoss(), wal).current()).toBe(35)
+    await Promise.all([wal.close(), running])
+  })
+
+  it('backs off when the database is locked, instead of searching for a bad entry', async () => {
+    const { logger, lines } = fakeLogger()
+    const wal = await open({ logger })
+    await Promise.all([fill(wal, 1), fill(wal, 1)])
+    const database = openDatabase()
+    const { run, stored } = sumsIn(database, wal)
+    database.exec('BEGIN')
+    const running = run('sums')
+    await until(() => wal.consumers()[0]?.state === 'retrying')
+    database.exec('COMMIT')
+    await wal.waitForProcessed('sums', 2)
+    expect([stored(), JSON.stringify(lines)]).toEqual([2, expect.not.stringContaining('splitting')])
     await Promise.all([wal.close(), running])
   })
 
