@@ -99,6 +99,24 @@ export function runSuite(connect: (path: string) => Database): void {
     await Promise.all([wal.close(), running])
   })
 
+  it('lets retention delete nothing while its first checkpoint cannot be synced', async () => {
+    const wal = await open({ retention: { maxBytes: 512 << 10 } })
+    const database = openDatabase()
+    const model = sumsIn(database, wal)
+    await fill(wal, 10).then(() => wal.rotate())
+    await model.catchUp()
+    database.exec('BEGIN') // SQLite cannot sync during a transaction of the application.
+    const running = model.run('sums')
+    const paused = once(wal, 'pause')
+    const importing = pipeline(Array(3000).fill(1), wal.writable({ key: 'k'.repeat(200) }))
+    await paused
+    expect(wal.firstIndex).toBe(1)
+
+    database.exec('COMMIT')
+    await importing
+    await Promise.all([wal.close(), running])
+  })
+
   it('backs off when the database is locked, instead of searching for a bad entry', async () => {
     const { logger, lines } = fakeLogger()
     const wal = await open({ logger })
