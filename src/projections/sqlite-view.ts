@@ -1,4 +1,4 @@
-import { WalError } from '../core/errors.js'
+import { reasonOf, WalError } from '../core/errors.js'
 import { nextTurn } from '../util/timers.js'
 import type { SqliteTables } from './sqlite-tables.js'
 import type { View } from './view.js'
@@ -48,7 +48,12 @@ export function sqliteView<T>(tables: SqliteTables<T>, name: string): View<T> {
       ifOpen(() => {
         // The application may have changed a pragma since the start.
         tables.assertCrashSafe()
-        tables.sync()
+        try {
+          tables.sync()
+        } catch (cause) {
+          const message = `Cannot sync the database of the read model '${name}': ${reasonOf(cause)}. Nothing is lost, but retention waits for that. Check its disk, and that no transaction is left open.`
+          throw new WalError('WAL_IO', message, { cause })
+        }
       }),
 
     // The errors that `apply` and `onDelete` throw are wrapped, so they have the entry's index and no code.

@@ -111,6 +111,7 @@ export function runSuite(connect: (path: string) => Database): void {
     const importing = pipeline(Array(3000).fill(1), wal.writable({ key: 'k'.repeat(200) }))
     await paused
     expect(wal.firstIndex).toBe(1)
+    await until(() => health(wal).reasons.some(reason => reason.includes('no transaction is left open')))
 
     database.exec('COMMIT')
     await importing
