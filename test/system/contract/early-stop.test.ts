@@ -299,16 +299,16 @@ const CALLS: Call<Wal<string>>[] = [
 const fill = (wal: Pick<Wal<string>, 'appendBatch'>) => wal.appendBatch(['a', 'b', 'c'], { key: 'k' })
 let sharedCount = 0
 
-/** Each opens a log with three entries. */
+/** Each opens a log with three entries. Writing the reserve would double the time that this takes. */
 const LOGS = {
   async writer(logger: Logger) {
-    const wal = await openLog(undefined, { logger })
+    const wal = await openLog(undefined, { logger, reserveBytes: 0 })
     await fill(wal)
     return { wal, place: {} }
   },
   async follower(logger: Logger) {
     const fileSystem = new SimulatedFileSystem()
-    await using writer = await openLog(fileSystem)
+    await using writer = await openLog(fileSystem, { reserveBytes: 0 })
     await fill(writer)
     return { wal: await followWal(directory, { fileSystem, logger, encoding: text() }), place: { directory: '/own' } }
   },
