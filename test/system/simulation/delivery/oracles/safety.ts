@@ -211,7 +211,9 @@ function skipsNothing(service: Service, consumer: Consumer): void {
   // After a cut, a checkpoint belongs to entries that the log no longer has, until the run has noticed.
   consumer.on('sample', ({ info, owed: [next] }) => {
     const isValid = consumer.isRunning && consumer.runStartedAt > service.cutAt && consumer.busy.size === 0
-    if (isValid && next !== undefined && next.index! <= info!.checkpointIndex && since(service.cutAt) > 10 * SECOND)
+    // A follower can notice only once it sees an entry of the new history, which a full disk can delay for long.
+    if (next === undefined || next.index! > consumer.log.lastIndex) return
+    if (isValid && next.index! <= info!.checkpointIndex && since(service.cutAt) > 10 * SECOND)
       consumer.alarm('safety:skipped-silently', `entry ${next.index}`)
   })
   service.on('rest', () => allows('erasureWithoutHold', consumer.ledger.hasMissedErasedEntry))
