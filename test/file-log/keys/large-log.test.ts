@@ -38,3 +38,19 @@ describe('opening a keyed log with many segments', () => {
     await appended
   })
 })
+
+it('stores the tables of the older segments when a log gets its first key', async () => {
+  const fs = new SimulatedFileSystem()
+  const wal = await openLog(fs)
+  for (let i = 0; i < 3; i++) {
+    await wal.append('x')
+    await wal.rotate()
+  }
+  const tables = async () => (await fs.list(wal.directory)).filter(name => name.endsWith('.keys'))
+  await wal.compact()
+  expect(await tables()).toEqual([])
+
+  await wal.append('y', { key: 'first' })
+  await wal.close()
+  expect(await tables()).toHaveLength(3)
+})
