@@ -52,8 +52,9 @@ export interface WalOptions {
          * preallocated space and index files.
          *
          * The directory needs `reserveBytes`, 32 KiB of metadata and 8 KiB per consumer in addition. It can also exceed
-         * the limit by the producer state, and by the entry or batch that fills the log. An entry or batch that is larger
-         * than half of the limit fails with `WAL_ENTRY_TOO_LARGE` or `WAL_BATCH_TOO_LARGE`.
+         * the limit by the producer state, by the entry or batch that fills the log, and by the temporary copy of a segment
+         * that is rewritten. An entry or batch that is larger than half of the limit fails with `WAL_ENTRY_TOO_LARGE` or
+         * `WAL_BATCH_TOO_LARGE`.
          */
         maxBytes?: number | undefined
         /**
