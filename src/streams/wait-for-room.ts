@@ -1,19 +1,42 @@
+import { abortable } from '../util/abort.js'
 import { nextTick } from '../util/timers.js'
+import { type Deferred, deferred } from '../util/waiters.js'
 
-/** For each log, resolves once the last of its waiting streams has had its turn. */
-const lastTurns = new WeakMap<object, Promise<void>>()
+interface Drainable {
+  drained(): Promise<void>
+}
+
+/** The waiting streams of each log, in order of arrival. */
+const queues = new WeakMap<Drainable, Set<Deferred<void>>>()
 
 /**
  * Like `log.drained()`, but the streams of a log take turns. If all of them resumed at once, the first could fill the
  * backlog every time. Here a stream keeps its place until it finds room, and has one tick to use it.
+ *
+ * An aborted wait keeps nothing, because a pause can outlast any number of requests.
  */
-export function waitForRoom(log: { drained(): Promise<void> }): Promise<void> {
-  const turn = lastTurns.get(log)?.then(() => log.drained()) ?? log.drained()
-  lastTurns.set(log, turn.then(afterNextTick, afterNextTick))
-  return turn
+export function waitForRoom(log: Drainable, signal?: AbortSignal): Promise<void> {
+  const turn = deferred<void>()
+  const queue = queues.get(log) ?? new Set()
+  queue.add(turn)
+  if (!queues.has(log)) void giveTurns(log, queue)
+  return abortable(turn.promise, signal).finally(() => queue.delete(turn))
 }
 
-/** A stream resumes in a tick. All queued ticks run before the callbacks of this promise do. */
-function afterNextTick(): Promise<void> {
-  return new Promise(resolve => nextTick(resolve))
+/** Never rejects. */
+async function giveTurns(log: Drainable, queue: Set<Deferred<void>>): Promise<void> {
+  queues.set(log, queue)
+  // Not for...of, because in V8 a suspended iterator keeps the elements that were deleted from its Set.
+  for (let turn = takeFirst(queue); turn !== undefined; turn = takeFirst(queue)) {
+    await log.drained().then(turn.resolve, turn.reject)
+    // A stream resumes in a tick. All queued ticks run before this function continues.
+    await new Promise<void>(resolve => nextTick(resolve))
+  }
+  queues.delete(log)
+}
+
+function takeFirst<T>(set: Set<T>): T | undefined {
+  const [first] = set
+  if (first !== undefined) set.delete(first)
+  return first
 }

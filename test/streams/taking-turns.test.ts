@@ -1,9 +1,14 @@
 import { Readable } from 'node:stream'
-import { pipeline } from 'node:stream/promises'
+import { finished, pipeline } from 'node:stream/promises'
 import { expect, test } from 'vitest'
 import type { Wal } from '../../src/core/types/log.js'
+import { DiskSwitch } from '../../src/testing/disk-switch.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { countRetained } from '../helpers/garbage.js'
+import { ManualClock } from '../helpers/manual-clock.js'
 import { openLog } from '../helpers/open-log.js'
 import { CAN_SHARE } from '../helpers/platform.js'
+import { until } from '../helpers/waiting.js'
 import { sharedFixture } from '../shared/helpers.js'
 
 const ROWS = 200
@@ -24,4 +29,27 @@ test('streams that wait for room take turns', async () => {
 
 test.runIf(CAN_SHARE)('streams that wait for room in a shared log take turns', async () => {
   await expectTurns((await sharedFixture().share({ highWaterMark })) as unknown as Wal<string>)
+})
+
+test('a paused log does not keep the streams that gave up waiting, and serves the others', async () => {
+  const fs = new SimulatedFileSystem()
+  const disk = new DiskSwitch(fs)
+  await using wal = await openLog(fs, { clock: new ManualClock() })
+  disk.set('full')
+  wal.submit('pending')
+  await until(() => wal.status === 'paused')
+
+  const waitFor = (data: string) => {
+    const sink = wal.writable()
+    sink.write(data)
+    return sink
+  }
+  const first = waitFor('first')
+  const abandoned = Array.from({ length: 20 }, () => new WeakRef(waitFor('abandoned').destroy()))
+  const last = waitFor('last')
+  expect(await countRetained(abandoned)).toBe(0)
+
+  disk.set('ok')
+  await Promise.all([wal.resume(), finished(first.end()), finished(last.end())])
+  expect((await wal.replay().toArray()).map(({ data }) => data)).toEqual(['pending', 'first', 'last'])
 })
