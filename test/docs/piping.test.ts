@@ -96,11 +96,52 @@ describe('piping one log into another', () => {
     await source.truncateAfter(1)
     for (const wal of [source, await open('source-backup')]) {
       await wal.appendBatch(['x', 'y'])
-      await walError(pipe(wal, target), 'WAL_MISMATCH')
+      await walError(pipe(wal, target), 'WAL_TRUNCATED')
     }
     await source.reset(1)
-    await walError(pipe(source, target), 'WAL_INDEX_OUT_OF_RANGE')
+    await walError(pipe(source, target), 'WAL_TRUNCATED')
     expect(await payloads(target)).toEqual(['a', 'b'])
+  })
+
+  it.each(['retention', 'compact()'])('fails if %s has removed the reused index from such a source', async cause => {
+    const { source, target, open } = await piped()
+    await source.truncateAfter(1)
+    for (const wal of [source, await open('source-backup')]) {
+      await wal.append('x', { key: 'x' })
+      if (cause === 'retention') await wal.append('y').then(index => wal.truncateBefore(index))
+      else await wal.deleteKey('x', 'deleted').then(() => wal.compact())
+      expect(await walError(pipe(wal, target), 'WAL_TRUNCATED')).toMatchObject({ lost: 'after' })
+    }
+    expect(await payloads(target)).toEqual(['a', 'b'])
+  })
+
+  it('still notices such a source after the target was truncated', async () => {
+    const { source, target } = await piped()
+    await source.append('c')
+    await pipe(source, target)
+    await target.truncateAfter(1)
+    await source.reset(1)
+    await source.appendBatch(['x', 'y'])
+    await source.truncateBefore(2)
+    await walError(pipe(source, target), 'WAL_TRUNCATED')
+  })
+
+  it('continues after runs that failed or overlapped, and does not collect producers', async () => {
+    const { source, target } = await piped()
+    const failing = vi.spyOn(source, 'readable').mockImplementation(() => expect.unreachable())
+    for (const data of ['c', 'd']) {
+      await source.append(data)
+      for (const _ of [1, 2]) await expect(pipe(source, target)).rejects.toThrow()
+    }
+    expect(await target.producers()).toHaveLength(2)
+    failing.mockRestore()
+
+    await Promise.allSettled([pipe(source, target), source.append('e').then(() => pipe(source, target))])
+    await pipe(source, target)
+    await source.truncateBefore(await source.append('f'))
+    await pipe(source, target)
+    expect(await payloads(target)).toEqual([...'abcdef'])
+    expect(await target.producers()).toHaveLength(2)
   })
 })
 
