@@ -35,7 +35,8 @@ const FEED_HEADERS = {
  *
  * - 204 if the client already has the entry that `until` matches.
  * - 400 if the id is malformed.
- * - 410 if the log cannot continue after the id. The client must discard its state and start without one.
+ * - 410 if the log cannot continue after the id, or start at `from` or `fromVersion`. The client must discard its state
+ *   and start without an id.
  * - An empty 200 if the log is closing or cannot be read, `signal` has aborted, or the request waits behind another one
  *   on its connection. A client that does not ask for `text/event-stream` gets 503 instead.
  *
@@ -94,6 +95,9 @@ function answerFailure(reply: Reply, err: unknown, { log, logger = defaultLogger
   if (code === 'WAL_TRUNCATED') {
     // Not an error, because any client can cause this by reading more slowly than retention deletes.
     if (reply.hasStarted) logger.warn({ log: log.name, err }, 'entries of a feed were removed, response cut off')
+    reply.end(410)
+  } else if (code === 'WAL_INDEX_OUT_OF_RANGE' && !reply.hasStarted) {
+    // `from` or `fromVersion` is of another history. A retry would succeed once the log has grown, and skip entries.
     reply.end(410)
   } else {
     if (code !== 'WAL_CLOSED') logger.error({ log: log.name, err }, 'cannot send events')

@@ -54,6 +54,16 @@ describe.each<[Kind, Protocol]>([
     expect(t.logged).toEqual([])
   })
 
+  it('answers 410 if the log ends before the start that the options ask for, as after a restore', async () => {
+    await using t = await setUp()
+    // A follower waits for a future index.
+    for (t.options of [{ key: 'a', fromVersion: 5 }, ...(kind === 'follower' ? [] : [{ from: 5 }])])
+      expect((await t.get(SOURCE)).status, JSON.stringify(t.options)).toBe(410)
+    for (t.options of [{ key: 'a', fromVersion: 4 }, { from: 4 }])
+      expect((await t.get(SOURCE, { method: 'HEAD' })).status).toBe(200)
+    expect(t.logged).toEqual([])
+  })
+
   it('neither rejects nor logs for extreme ids', async () => {
     await using t = await setUp()
     const [, epoch, history] = (await t.receive(3)).ids()[0]!.split('-')
