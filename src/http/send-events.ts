@@ -133,7 +133,10 @@ class Reply {
 
   get #hasClientLeft(): boolean {
     const stream = this.#http2Stream
-    return stream ? stream.closed || stream.destroyed : this.#request.socket.destroyed
+    if (stream) return stream.closed || stream.destroyed
+    // A failed pipeline() or an early exit from `for await` sets the request's socket to null, and leaves it open.
+    const socket = this.#request.socket ?? this.#response.socket
+    return socket?.destroyed ?? this.#response.destroyed
   }
 
   /** Resolves when the response closes. Rejects if the feed fails or `signal` aborts before that. */

@@ -1,5 +1,6 @@
 import { getEventListeners, once } from 'node:events'
 import { connect } from 'node:net'
+import { pipeline } from 'node:stream/promises'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { describe, expect, it } from 'vitest'
 import { sendEvents } from '../../src/http/index.js'
@@ -259,6 +260,27 @@ it('cuts the response off at the signal while the last bytes of an ended feed wa
   expect(t.pending).toBe(1)
   stop.abort()
   await t.idle()
+})
+
+it('serves a request whose body was refused by a pipeline, which takes its socket away', async () => {
+  await using t = await serveFeed('writer', 'HTTP/1.1')
+  t.before = request =>
+    pipeline(request, async body => {
+      for await (const _ of body) throw new Error('invalid')
+    }).catch(() => {})
+  const socket = connect(t.port, '127.0.0.1').on('error', () => {})
+  let received = ''
+  socket.on('data', data => (received += data)).write('POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nx')
+  await until(() => received.includes('"data":3') || t.rejections.length > 0)
+  socket.destroy()
+})
+
+it('buffers little for a client that never reads, although JSON escapes make the events larger', async () => {
+  await using t = await serveFeed('writer', 'HTTP/2')
+  await t.writer.appendBatch(Array(20_000).fill('\n'.repeat(50)))
+  t.open({}, { reads: false })
+  await until(() => t.feeds[0]?.isPaused() && t.feeds[0].readableLength > 10_000)
+  expect(t.feeds[0]!.readableLength + t.response.writableLength).toBeLessThan(2 ** 20)
 })
 
 it('lets the server close once the signal has aborted', async () => {

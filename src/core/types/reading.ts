@@ -45,7 +45,10 @@ export interface ReadOptions<T = unknown> {
   to?: number | undefined
   /** Aborts the cursor. A pending read rejects with the signal's reason; a stream is destroyed with `AbortError`. */
   signal?: AbortSignal | undefined
-  /** Maximum chunk size in bytes. A batch is split across chunks only if it exceeds this. Default: 1 MiB. */
+  /**
+   * Maximum chunk size in bytes. A batch is split across chunks only if it exceeds this. Default: 1 MiB, or 64 KiB for
+   * Server-Sent Events.
+   */
   chunkMaxBytes?: number | undefined
   /** Maximum entries per chunk. Default: unlimited. */
   chunkMaxEntries?: number | undefined
