@@ -77,3 +77,18 @@ it.each(Object.entries(PROGRAMS))('%s closes its cursor when a client leaves', a
   const cwd = writeProgram(`${program}\n${CLIENTS}`)
   expect(await runNode(['main.mjs'], { cwd, timeoutMs: 60_000 })).toEqual({ ended: 0, output: '0\n0\n0\n0\n' })
 })
+
+// Without chunked encoding, an export that fails ends like a complete one.
+it('the export of the streams guide refuses HTTP/1.0', async () => {
+  const cwd = writeProgram(`${PROGRAMS['the streams guide']}
+    import * as events from 'node:events'
+    import * as http from 'node:http'
+    import * as net from 'node:net'
+    const server = http.createServer(handle)
+    await events.once(server.listen(0, '127.0.0.1'), 'listening')
+    const client = net.connect(server.address().port, '127.0.0.1')
+    client.write('GET / HTTP/1.0\\r\\n\\r\\n')
+    console.log(String(await events.once(client, 'data')).split(' ')[1])
+    process.exit()`)
+  expect(await runNode(['main.mjs'], { cwd, timeoutMs: 60_000 })).toEqual({ ended: 0, output: '505\n' })
+})
