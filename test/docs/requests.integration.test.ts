@@ -74,7 +74,7 @@ async function startServer(cwd: string) {
   /** Repeats a request as the guide tells clients to. */
   const deliver = (key: string, body: string) =>
     vi.waitFor(async () => expect(await post(key, body)).toMatch(/^200/), WAIT)
-  return { port, begin, post, state, until, deliver, kill: program.kill }
+  return { port, begin, post, state, until, deliver, kill: program.kill, child: program.child }
 }
 
 /** Unlike writeProgram(), tsc can compile `await using` for Node.js 20. */
@@ -166,6 +166,18 @@ describe('the handler with a transaction', () => {
     expect(await stalled.end(bodyOf([2])).answer).toBe('200 duplicate')
     expect(await server.post('a', bodyOf([7, 8, 9]))).toBe('200 duplicate')
     expect((await server.state()).stored).toEqual([1, 2])
+  })
+
+  it('stops although a request is unfinished, and stores nothing of it', async () => {
+    const cwd = writeServer(`${TRANSACTION}${sample(PAGE, 'function stop(')}
+      process.once('SIGTERM', () => stop(server))`)
+    const first = await startServer(cwd)
+    await first.deliver('a', bodyOf([1]))
+    first.begin('b').write(bodyOf([2]))
+    await first.until({ running: 1 })
+    first.child.kill('SIGTERM')
+    expect(await once(first.child, 'exit')).toEqual([0, null])
+    expect((await (await startServer(cwd)).state()).stored).toEqual([1])
   })
 
   it('accepts more keys than a log can have producers', async () => {
