@@ -60,8 +60,8 @@ export async function identify(
   const marks = marksOf(content, end)
 
   const candidates = positions.filter(position => isCandidate(subject, marks, position))
-  // The longest match decides. Of equal ones, a file that is gone comes first.
-  candidates.sort((a, b) => b.offset - a.offset || Number(a.holder !== undefined) - Number(b.holder !== undefined))
+  // The longest match decides.
+  candidates.sort((a, b) => b.offset - a.offset || rankOf(subject, a) - rankOf(subject, b))
   const verdict = await matchCandidates(subject, marks, candidates, signal)
   if (verdict !== undefined) return verdict
 
@@ -80,6 +80,15 @@ function isCandidate(subject: Subject, marks: string, position: Position): boole
   const hasItsName = subject.stem === position.stem && !hasLostSuffix(subject, position)
   if (isSmall(content, position) && !hasItsName && !isSameFile(subject, position) && !content.gzipHash) return false
   return !coversHead(content, position) || headOf(content, position.offset) === position.head
+}
+
+/**
+ * Orders equally long matches. A rotated file must take the position of its active file, and not that of an equal file
+ * that was deleted long ago. Otherwise the next active file with these bytes would continue the position that is left.
+ */
+function rankOf(subject: Subject, position: Position): number {
+  if (subject.isRotated && !position.isRotated && subject.stem === position.stem) return 0
+  return position.holder === undefined ? 1 : 2
 }
 
 async function matchCandidates(

@@ -130,12 +130,16 @@ export class Visitor {
     const { notify } = this.#context
     const isOtherInode = !mayBeSameFile(subject, position)
     const isSmall = offset < PROOF_BYTES
+    const isOtherName = subject.stem !== position.stem
+    // A rotated file rarely grows, so this may be a later file whose writer has repeated itself.
+    const mayRepeat =
+      isOtherInode && position.isRotated && !isRotatedCopy(subject, position) && (isSmall || !subject.isRotated)
 
     if (isOtherInode && subject.content.size === offset) {
       this.counts.skippedFiles++
       const level = !isSmall && isRotatedCopy(subject, position) ? 'info' : 'warn'
       notify(level, { path, offset }, 'a new file has the bytes of a stored one, and is skipped')
-    } else if (subject.stem !== position.stem && (isOtherInode || (isSmall && !isSameFile(subject, position)))) {
+    } else if (isOtherName ? isOtherInode || (isSmall && !isSameFile(subject, position)) : mayRepeat) {
       notify('warn', { path, offset }, 'a file is taken for a renamed copy')
     }
   }

@@ -1,0 +1,40 @@
+import * as fs from 'node:fs'
+import { join } from 'node:path'
+import { gzipSync } from 'node:zlib'
+import { describe, expect, it } from 'vitest'
+import { canLinkFiles } from '../helpers/platform.js'
+import { lines, reasons, setUp } from './rig.js'
+
+describe('a job that writes the same bytes each night', () => {
+  const rotations = {
+    compress(file: string, rotated: string) {
+      fs.writeFileSync(`${rotated}.gz`, gzipSync(fs.readFileSync(file)))
+      fs.rmSync(file)
+    },
+    copytruncate(file: string, rotated: string) {
+      fs.writeFileSync(rotated, fs.readFileSync(file))
+      fs.truncateSync(file)
+    },
+  }
+
+  it.each(['compress', 'copytruncate'] as const)('is stored under %s, also once old files are deleted', async how => {
+    const { path, run } = await setUp()
+    for (let night = 1; night <= 5; night++) {
+      fs.appendFileSync(path('job.log'), 'backup ok\n')
+      expect((await run()).entries).toBe(1)
+      rotations[how](path('job.log'), path(`job.log.${night}`))
+      for (const end of ['', '.gz']) fs.rmSync(path(`job.log.${night - 2}${end}`), { force: true })
+      expect(await run()).toMatchObject({ entries: 0, unread: [] })
+    }
+  })
+
+  it('is logged if an unread file is taken for the continuation of a deleted rotated one', async () => {
+    const { path, run, warnings } = await setUp()
+    fs.writeFileSync(path('job.log.1'), 'ok\nok\n')
+    await run()
+    fs.writeFileSync(path('job.log.2'), 'ok\nok\nok\n')
+    fs.rmSync(path('job.log.1'))
+    await run()
+    expect(warnings()).toEqual(['a file is taken for a renamed copy'])
+  })
+})
