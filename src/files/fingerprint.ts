@@ -75,13 +75,14 @@ export async function continues(content: Content, { offset, head, check }: Finge
  * those after the first change. That must be three or more, because unrelated files can share a header and a trailer.
  */
 export function resembles(marks: string, storedMarks: string): boolean {
+  if (!marks.startsWith(storedMarks.slice(0, MARK_LENGTH))) return false
   const lines = splitMarks(marks)
   const storedLines = splitMarks(storedMarks)
   const firstChange = storedLines.findIndex((mark, i) => mark !== lines[i])
   if (firstChange < 0) return hasAllMarks(storedMarks)
   const later = new Set(storedLines.slice(firstChange))
   const kept = new Set(lines.slice(firstChange).filter(mark => later.has(mark)))
-  return firstChange > 0 && kept.size >= Math.max(3, later.size / 2)
+  return kept.size >= Math.max(3, later.size / 2)
 }
 
 function splitMarks(marks: string): string[] {

@@ -67,10 +67,20 @@ export async function identify(
 
   if (await mayBeFreshCopy(subject, signal)) return { kind: 'doubt', doubt: startOf(subject.activePath!) }
 
-  const predecessor = positions.findLast(position => position.stem === subject.stem || isSameFile(subject, position))
+  const predecessor = predecessorOf(subject, marks, positions)
   if (predecessor === undefined || (await isStillThere(predecessor, signal))) return { kind: 'new' }
   if (resembles(marks, predecessor.marks)) return { kind: 'doubt', doubt: editOf(predecessor) }
   return { kind: 'new', replaces: predecessor }
+}
+
+/**
+ * The stored file of this name or inode that this one may have replaced. Of an active file and its rotated ones, that is
+ * the one that it resembles. If it resembles several, they share a banner, which proves nothing. Then it is the latest.
+ */
+function predecessorOf(subject: Subject, marks: string, positions: readonly Position[]): Position | undefined {
+  const related = positions.filter(position => position.stem === subject.stem || isSameFile(subject, position))
+  const [similar, ...others] = related.filter(position => resembles(marks, position.marks))
+  return similar !== undefined && others.length === 0 && !isSuccessor(subject, similar) ? similar : related.at(-1)
 }
 
 /** Whether the fingerprint and rule 2 allow that one of the two files is the start of the other. */
@@ -115,8 +125,11 @@ async function matchCandidates(
       doubt ??= relation === 'equal' ? duplicateOf(position, holder!.path) : copyOf(position)
     } else if (await continues(content, position)) {
       return { kind: 'continues', position }
-    } else {
-      doubt ??= mayBeStartOf(subject, marks, position) ? copyOf(position) : editOf(position)
+    } else if (mayBeStartOf(subject, marks, position)) {
+      doubt ??= copyOf(position)
+    } else if (coversHead(content, position) || !isSuccessor(subject, position)) {
+      // Otherwise only the first lines are known to be equal, and those are the banner that the writer repeats.
+      doubt ??= editOf(position)
     }
   }
   return doubt && { kind: 'doubt', doubt }
@@ -184,6 +197,11 @@ function isSmall(content: Content, position: Position): boolean {
 /** Whether the content is long enough to be compared with the position's `head`. */
 function coversHead(content: Content, position: Position): boolean {
   return content.size >= Math.min(position.offset, HEAD_BYTES)
+}
+
+/** Whether the file has the name that the stored one had before its rotation. */
+function isSuccessor(file: Place, position: Place): boolean {
+  return file.stem === position.stem && hasLostSuffix(file, position)
 }
 
 /** Rotation adds a suffix or changes it, but never removes it. */

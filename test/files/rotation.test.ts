@@ -38,3 +38,42 @@ describe('a job that writes the same bytes each night', () => {
     expect(warnings()).toEqual(['a file is taken for a renamed copy'])
   })
 })
+
+describe('edits and rotation', () => {
+  const edited = lines('a', 2000).replace('a 100 ', 'a hundred ')
+
+  it('refuses an edit of a rotated file', async () => {
+    const { path, run } = await setUp()
+    fs.writeFileSync(path('a.log.1'), lines('a', 2000))
+    await run()
+    fs.writeFileSync(path('a.log'), lines('b', 10))
+    await run()
+    fs.writeFileSync(path('a.log.1'), edited)
+    const report = await run()
+    expect([report.entries, reasons(report)]).toEqual([0, [['edited', true]]])
+  })
+
+  it('keeps refusing an edited file after it has been rotated and has a successor', async () => {
+    const { path, run } = await setUp()
+    fs.writeFileSync(path('a.log'), lines('a', 2000))
+    await run()
+    fs.writeFileSync(path('a.log'), edited)
+    fs.renameSync(path('a.log'), path('a.log.1'))
+    fs.writeFileSync(path('a.log'), lines('b', 10))
+    expect((await run()).entries).toBe(10)
+    const report = await run()
+    expect([report.entries, reasons(report)]).toEqual([0, [['edited', true]]])
+  })
+
+  it('does not take a new file for an edit of a deleted rotated one with the same banner', async () => {
+    const { path, run } = await setUp()
+    for (let day = 1; day <= 5; day++) {
+      fs.writeFileSync(path('a.log'), lines('a long banner', 50) + lines(`day ${day}`, 2))
+      expect(await run()).toMatchObject({ entries: 52, unread: [] })
+      fs.appendFileSync(path('a.log'), lines('later', 100))
+      fs.renameSync(path('a.log'), path(`a.log.${day}`))
+      fs.rmSync(path(`a.log.${day - 2}`), { force: true })
+      expect(await run()).toMatchObject({ entries: 100, unread: [] })
+    }
+  })
+})
