@@ -1,7 +1,7 @@
 /* Lists the selected files of a folder, its subfolders and the targets of its links. */
 import { basename, dirname, join } from 'node:path'
 import { isMissing } from '../file-system/errno.js'
-import { withoutRotationSuffix } from './names.js'
+import { originalNames } from './names.js'
 import { entriesOf, realPathOf, type Stats, statOf, targetOf } from './system.js'
 
 /** Editors and rsync use such names for temporary copies. */
@@ -98,11 +98,10 @@ class Lister {
   async addRotatedTargets(): Promise<void> {
     const listTargets = async (folder: string, links: Map<string, string>) => {
       for (const entry of await this.#read(folder)) {
-        const target = links.has(entry.name) ? entry.name : withoutRotationSuffix(entry.name)
-        const link = links.get(target)
-        if (link === undefined) continue
+        const target = originalNames(entry.name).find(name => links.has(name))
+        if (target === undefined) continue
         const path = join(folder, entry.name)
-        const name = link + entry.name.slice(target.length)
+        const name = links.get(target)! + entry.name.slice(target.length)
         await this.#attempt(path, name, true, async () => {
           const stats = await statOf(path)
           if (entry.name === target) this.listing.keys.set(path, keyOf(path, stats))
@@ -132,7 +131,7 @@ class Lister {
 
   /** Unlike test(), search() ignores the state that the flags `g` and `y` keep. */
   #selects(name: string): boolean {
-    return name.search(this.#match) >= 0 || withoutRotationSuffix(name).search(this.#match) >= 0
+    return originalNames(name).some(each => each.search(this.#match) >= 0)
   }
 
   /** Of several names of a file, the same one must win in each listing. */

@@ -19,6 +19,16 @@ export function withoutRotationSuffix(name: string): string {
   return name.replace(ROTATION_SUFFIX, '')
 }
 
+/**
+ * The name itself, and those that it may have been rotated from, longest first. A name can end in a number of its own, so
+ * `node-1.2.gz` may come from `node-1.2`, `node-1` or `node`.
+ */
+export function originalNames(name: string): string[] {
+  const stem = withoutRotationSuffix(name)
+  const parts = name.slice(stem.length).matchAll(/[._-]\d|\.gz$/g)
+  return [name, ...Array.from(parts, ({ index }) => name.slice(0, stem.length + index)).reverse()]
+}
+
 export function placeOf(name: string): Place {
   const stem = withoutRotationSuffix(name)
   return { folders: hashFolders(name.split('/').slice(0, -1)), stem: hash(stem, 8), isRotated: stem !== name }

@@ -77,3 +77,22 @@ describe('edits and rotation', () => {
     }
   })
 })
+
+describe('a name that ends in a number', () => {
+  it.each(['.1', '-20260101', '.2.gz'])('is selected with the suffix %s', async suffix => {
+    const { path, run } = await setUp()
+    for (const name of ['node-1', 'node-12'])
+      fs.writeFileSync(path(name + suffix), suffix.endsWith('.gz') ? gzipSync(`${name}\n`) : `${name}\n`)
+    expect((await run({ match: /^node-1$/ })).entries).toBe(1)
+  })
+
+  it.runIf(canLinkFiles())('is read after its rotation if it is the target of a link', async () => {
+    const { root, path, run, stored } = await setUp()
+    const target = join(root, 'out-8080')
+    fs.writeFileSync(`${target}.1`, 'a\n')
+    fs.writeFileSync(join(root, 'out-8081'), 'other\n')
+    fs.symlinkSync(target, path('web.log'))
+    await run()
+    expect(await stored()).toEqual(['a'])
+  })
+})
