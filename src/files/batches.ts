@@ -46,6 +46,7 @@ export async function* readBatches(content: Content, from: Progress, reading: Re
     let sliceEnd = clock.monotonic() + TIME_SLICE_MS
 
     for (const { number, value } of converter.split(bytes, takesRest)) {
+      if (number === 0 && block.hasLateNewline) continue
       // A slow callback must neither block the event loop for a whole block, nor delay an abort.
       if ((typeof value === 'string' || 'error' in value) && clock.monotonic() > sliceEnd) {
         yield* batch.close(block, offsetOf(number))

@@ -12,6 +12,8 @@ export interface Block {
   readonly bytes: Buffer
   /** Where the first run of zeros that reaches into this block begins. */
   readonly zerosAt: number | undefined
+  /** Whether it begins with the newline of a line that was stored without one. */
+  readonly hasLateNewline: boolean
   /** `offset` must be within the block, or at its end. */
   progressAt(offset: number): Progress
 }
@@ -31,7 +33,10 @@ export async function* readBlocks(content: Content, from: Progress): AsyncGenera
 
     const zeros = read.indexOf(ZEROS, Math.max(0, start - readStart - ZEROS.length + 1))
     const zerosAt = zeros < 0 ? undefined : readStart + zeros
-    yield { start, bytes: read.subarray(start - readStart), zerosAt, progressAt }
+    const bytes = read.subarray(start - readStart)
+    const followsKeptLine = start > 0 && start === from.offset && read[start - readStart - 1] !== 0x0a
+    const hasLateNewline = followsKeptLine && /^\r?\n/.test(bytes.toString('latin1', 0, 2))
+    yield { start, bytes, zerosAt, hasLateNewline, progressAt }
     start = end
     check = progressAt(end).check
   }

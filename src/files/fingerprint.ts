@@ -59,6 +59,10 @@ export function marksOf(content: Content, offset: number): string {
   return marks
 }
 
+export function withoutLastMark(marks: string): string {
+  return marks.slice(0, -MARK_LENGTH)
+}
+
 /** If so, the file may have further lines, about which the marks say nothing. */
 export function hasAllMarks(marks: string): boolean {
   return marks.length === MARKED_LINES * MARK_LENGTH

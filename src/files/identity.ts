@@ -13,7 +13,17 @@
  */
 import { type Content, contentOf } from './content.js'
 import { copyOf, type Doubt, duplicateOf, editOf, startOf, unterminated } from './doubts.js'
-import { continues, hasAllMarks, headOf, type Inode, isSameFile, marksOf, resembles, windowOf } from './fingerprint.js'
+import {
+  continues,
+  hasAllMarks,
+  headOf,
+  type Inode,
+  isSameFile,
+  marksOf,
+  resembles,
+  windowOf,
+  withoutLastMark,
+} from './fingerprint.js'
 import type { Place } from './names.js'
 import { FileChanged, HEAD_BYTES, OpenFile, UnreadableFile } from './open-file.js'
 import type { Position } from './positions.js'
@@ -85,8 +95,11 @@ function predecessorOf(subject: Subject, marks: string, positions: readonly Posi
 
 /** Whether the fingerprint and rule 2 allow that one of the two files is the start of the other. */
 function isCandidate(subject: Subject, marks: string, position: Position): boolean {
-  if (!marks.startsWith(position.marks) && !position.marks.startsWith(marks)) return false
   const { content } = subject
+  // If the last stored line had no newline, the writer may have continued it, which has changed its mark.
+  const mayEndInLine = subject.stem === position.stem && position.offset < content.head.length
+  const storedMarks = mayEndInLine ? withoutLastMark(position.marks) : position.marks
+  if (!marks.startsWith(storedMarks) && !storedMarks.startsWith(marks)) return false
   const hasItsName = subject.stem === position.stem && !hasLostSuffix(subject, position)
   if (isSmall(content, position) && !hasItsName && !isSameFile(subject, position) && !content.gzipHash) return false
   return !coversHead(content, position) || headOf(content, position.offset) === position.head

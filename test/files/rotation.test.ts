@@ -96,3 +96,26 @@ describe('a name that ends in a number', () => {
     expect(await stored()).toEqual(['a'])
   })
 })
+
+describe("unterminated: 'keep'", () => {
+  const keep = { unterminated: 'keep' } as const
+
+  it.each(['\n', '\r\n'])('stores no empty entry if the newline %j comes later', async newline => {
+    const { path, run, stored } = await setUp()
+    for (const bytes of ['a', `${newline}b`, `${newline}${newline}c`]) {
+      fs.appendFileSync(path('a.log'), bytes)
+      await run(keep)
+    }
+    expect(await stored()).toEqual(['a', 'b', '', 'c'])
+  })
+
+  it('recognizes a file whose kept line was continued before it was compressed', async () => {
+    const { path, run, stored } = await setUp()
+    fs.writeFileSync(path('a.log'), 'a\nb')
+    await run(keep)
+    fs.writeFileSync(path('a.log.1.gz'), gzipSync('a\nbc\n'))
+    fs.rmSync(path('a.log'))
+    await run(keep)
+    expect(await stored()).toEqual(['a', 'b', 'c'])
+  })
+})
