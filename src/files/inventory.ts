@@ -1,5 +1,6 @@
 /* What a call knows about each listed file: its position, whether it needs a visit, and why it is not read to its end. */
 import { reasonOf } from '../core/errors.js'
+import { isMissing } from '../file-system/errno.js'
 import type { Clock } from '../util/clock.js'
 import { type Doubt, toUnreadFile, unreadable } from './doubts.js'
 import { type Inode, isSameFile, mayBeSameFile } from './fingerprint.js'
@@ -250,7 +251,7 @@ export class Inventory {
     // A file that was listed during the scan has not had its chance to continue a position.
     if ([...this.#files.values()].some(({ visited }) => visited === undefined)) return
     const compared = new Set(Array.from(this.#files.values(), file => file.doubt?.position))
-    const hidden = Array.from(this.listing.errors.values(), ({ name }) => isWithin(name))
+    const hidden = Array.from(this.listing.errors.values(), hiddenBy)
     const isNeeded = (position: Position) =>
       position.holder !== undefined || compared.has(position) || hidden.some(hides => hides(position))
     this.#positions.noteMissing(isNeeded, this.#settings.clock.monotonic())
@@ -281,9 +282,14 @@ export class Inventory {
   }
 
   /** A folder such as lost+found is no problem unless files were read from it. */
-  #hidesFiles({ name, isSelected }: ListingError): boolean {
-    return isSelected || this.#positions.all.some(isWithin(name))
+  #hidesFiles(failure: ListingError): boolean {
+    return failure.isSelected || this.#positions.all.some(hiddenBy(failure))
   }
+}
+
+/** Returns a test for the positions whose files may be behind an error. The files of a removed link target are just gone. */
+function hiddenBy({ name, error, isSelected }: ListingError): (position: Position) => boolean {
+  return isMissing(error) && !isSelected ? () => false : isWithin(name)
 }
 
 /**

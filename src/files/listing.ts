@@ -111,7 +111,10 @@ class Lister {
     }
     await Promise.all(
       Array.from(this.#targets, ([folder, links]) =>
-        this.#attempt(folder, [...links.values()][0]!, true, () => listTargets(folder, links)),
+        listTargets(folder, links).catch(error => {
+          // A missing folder may be a volume that is not mounted, or belong to a container that was just removed.
+          this.listing.errors.set(folder, { name: [...links.values()][0]!, error, isSelected: !isMissing(error) })
+        }),
       ),
     )
   }
@@ -126,6 +129,9 @@ class Lister {
   #attempt(path: string, name: string, isSelected: boolean, action: () => Promise<void>): Promise<void> {
     return action().catch(error => {
       if (!isMissing(error)) this.listing.errors.set(path, { name, error, isSelected })
+      // Node.js lists invalid bytes as U+FFFD, and no file has the resulting name.
+      else if (basename(path).includes('\ufffd'))
+        this.listing.errors.set(path, { name, error: new Error('Its name is not UTF-8'), isSelected })
     })
   }
 
