@@ -74,6 +74,7 @@ async function gzipSource(file: OpenFile): Promise<Source> {
     if (holeBytes === size) holeBytes += leadingZeros(chunk)
     size += chunk.length
   }
+  await file.assertFullyDecompressed()
 
   let chunks: AsyncIterator<Buffer> | undefined
   let buffered: Buffer = Buffer.alloc(0)

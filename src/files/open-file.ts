@@ -1,5 +1,5 @@
 /* The raw bytes of a followed file, while it is open. */
-import type { Readable } from 'node:stream'
+import type { Gunzip } from 'node:zlib'
 import { messageOf } from '../core/errors.js'
 import { isMissing } from '../file-system/errno.js'
 import { builtin } from '../util/builtins.js'
@@ -48,7 +48,7 @@ export class OpenFile {
   gzipHash = ''
   readonly #handle: Handle
   readonly #signal: AbortSignal
-  #gunzip: Readable | undefined
+  #gunzip: Gunzip | undefined
 
   private constructor(handle: Handle, stats: Stats, signal: AbortSignal) {
     this.#handle = handle
@@ -93,6 +93,15 @@ export class OpenFile {
   }
 
   /**
+   * Call it once gunzip() has ended. Node.js takes a zero after a member for the end of the file, and reports no error.
+   * Power loss can leave zeros there, after which the writer appends further members.
+   */
+  async assertFullyDecompressed(): Promise<void> {
+    for await (const block of this.#blocks(this.#gunzip!.bytesWritten))
+      if (block.some(byte => byte !== 0)) throw new UnreadableFile('Its gzip data is interrupted by zeros')
+  }
+
+  /**
    * Call it before storing lines. Otherwise power loss could remove lines from the file that the log has. Errors are
    * ignored, because Windows and some mounts cannot sync a file that is open for reading.
    */
@@ -110,8 +119,9 @@ export class OpenFile {
     this.gzipHash = hash(Buffer.concat([this.head, end, Buffer.from(String(size))]), 10)
   }
 
-  async *#blocks(): AsyncGenerator<Buffer> {
+  async *#blocks(start = 0): AsyncGenerator<Buffer> {
     const { size } = this
-    for (let at = 0; at < size; at += GZIP_READ_BYTES) yield await this.read(at, Math.min(at + GZIP_READ_BYTES, size))
+    for (let at = start; at < size; at += GZIP_READ_BYTES)
+      yield await this.read(at, Math.min(at + GZIP_READ_BYTES, size))
   }
 }

@@ -132,6 +132,14 @@ describe('gzip', () => {
     expect((await run()).entries).toBe(0)
   })
 
+  it.each([1, 200_000])('refuses a file with a member after %i zeros, but not one that ends with them', async count => {
+    const { path, run } = await setUp()
+    const padded = (name: string) => Buffer.concat([gzipSync(lines(name, 3)), Buffer.alloc(count)])
+    fs.writeFileSync(path('a.gz'), padded('a'))
+    fs.writeFileSync(path('b.gz'), Buffer.concat([padded('b'), gzipSync('later\n')]))
+    expect(await run()).toMatchObject({ entries: 3, unread: [{ path: path('b.gz'), isRefused: true }] })
+  })
+
   it('does not decompress a stored file again, but notices an appended member of the same size', async () => {
     const { path, run } = await setUp()
     fs.writeFileSync(path('a.log.1.gz'), gzipSync(lines('a', 100)))
