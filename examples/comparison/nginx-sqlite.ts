@@ -4,8 +4,8 @@ import { DatabaseSync } from 'node:sqlite'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { gunzipSync } from 'node:zlib'
 
-mkdirSync('data', { recursive: true })
-const database = new DatabaseSync('data/hits.db', { timeout: 10_000 })
+mkdirSync('data/nginx', { recursive: true })
+const database = new DatabaseSync('data/nginx/view.db', { timeout: 10_000 })
 database.exec(`PRAGMA journal_mode = WAL;
   CREATE TABLE IF NOT EXISTS hits (site TEXT, status TEXT, count INTEGER, PRIMARY KEY (site, status));
   CREATE TABLE IF NOT EXISTS requests (id INTEGER PRIMARY KEY, site TEXT, line TEXT);
@@ -44,7 +44,7 @@ for (; ; await sleep(1000)) {
       fd = openSync(`${folder}/${name}`, 'r')
       const { ino, size, mtimeMs } = fstatSync(fd)
       if (seen.get(name) === `${ino} ${size} ${mtimeMs}`) continue
-      collect(name.split('.')[0]!, fd, name.endsWith('.gz') ? gunzipSync(readFileSync(fd)) : undefined)
+      collect(name.split('.access.log')[0]!, fd, name.endsWith('.gz') ? gunzipSync(readFileSync(fd)) : undefined)
       seen.set(name, `${ino} ${size} ${mtimeMs}`)
     } catch (error) {
       // logrotate has just renamed the file, or is still compressing it.

@@ -5,13 +5,13 @@ import { DatabaseSync } from 'node:sqlite'
 import { json, openWal, readModel } from 'walrus-wal'
 import { followFiles } from 'walrus-wal/files'
 
-const wal = await openWal('data/requests', {
+const wal = await openWal('data/nginx/log', {
   encoding: json<{ site: string; line: string }>(),
   retention: { maxBytes: 64 << 20, holdForConsumers: ['hits'] },
   logger: { debug() {}, info() {}, warn: console.warn, error: console.error },
 })
 
-const database = new DatabaseSync('data/hits.db', { timeout: 10_000 })
+const database = new DatabaseSync('data/nginx/view.db', { timeout: 10_000 })
 database.exec(`PRAGMA journal_mode = WAL;
   CREATE TABLE IF NOT EXISTS hits (site TEXT, status TEXT, count INTEGER, PRIMARY KEY (site, status))`)
 const count = database.prepare('INSERT INTO hits VALUES (?, ?, 1) ON CONFLICT DO UPDATE SET count = count + 1')
@@ -21,7 +21,7 @@ await Promise.all([
   followFiles(wal, process.argv[2] ?? '/var/log/nginx', {
     name: 'nginx',
     match: /\.access\.log$/, // This includes rotated names, such as shop.access.log.2.gz.
-    parse: (line, path) => ({ data: { site: basename(path).split('.')[0]!, line } }),
+    parse: (line, path) => ({ data: { site: basename(path).split('.access.log')[0]!, line } }),
     onInvalid: error => console.warn('skipped a line: %j', error.message),
   }),
   readModel(wal, { database, apply: ({ data }) => count.run(data.site, statusOf(data.line)) }).run('hits'),

@@ -57,12 +57,15 @@ async function startServer(program: string) {
   }
 }
 
+/** The names are equal up to their first dot. */
+const SITES = ['www.shop', 'www.blog']
+
 /** Starts two sites under logrotate, with the settings of Debian's package. */
 async function startNginx(root: string) {
   const logs = join(root, 'logs')
   fs.mkdirSync(logs, { mode: 0o755 })
   const temporary = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi'].map(name => `${name}_temp_path ${root}/temp;`)
-  const servers = ['shop', 'blog'].map(
+  const servers = SITES.map(
     site => `server { listen unix:${root}/${site}.sock; access_log ${logs}/${site}.access.log;
       location / { return 200; } location /missing { return 404; } }`,
   )
@@ -109,9 +112,9 @@ describe.runIf(CAN_STRIP_TYPES && IS_LINUX)('the programs of the comparison', ()
       }
       async function browse(round: number) {
         for (const n of numbers(30))
-          for (const site of ['shop', 'blog']) await send(site, `/${n % 3 ? site : 'missing'}/${round}/${n}`)
+          for (const site of SITES) await send(site, `/${n % 3 ? site : 'missing'}/${round}/${n}`)
       }
-      const view = join(cwd, 'data/hits.db')
+      const view = join(cwd, 'data/nginx/view.db')
       const counted = () =>
         until(() => expect(query(view, 'SELECT sum(count) AS n FROM hits')).toEqual([{ n: sent.length }]))
 
@@ -136,11 +139,11 @@ describe.runIf(CAN_STRIP_TYPES && IS_LINUX)('the programs of the comparison', ()
       const hits = query<object>(view, 'SELECT * FROM hits ORDER BY site, status').map(row =>
         Object.values(row).join(' '),
       )
-      expect(hits).toEqual(['blog 200 120', 'blog 404 60', 'shop 200 120', 'shop 404 60'])
+      expect(hits).toEqual(['www.blog 200 120', 'www.blog 404 60', 'www.shop 200 120', 'www.shop 404 60'])
 
       type Request = { site: string; line: string }
       async function readLog(): Promise<Request[]> {
-        await using log = await followWal(join(cwd, 'data/requests'), { encoding: json<Request>() })
+        await using log = await followWal(join(cwd, 'data/nginx/log'), { encoding: json<Request>() })
         return (await log.replay().toArray()).map(({ data }) => data)
       }
       const stored = program.includes('sqlite') ? query<Request>(view, 'SELECT * FROM requests') : await readLog()
