@@ -73,9 +73,10 @@ export async function identify(
   // The longest match decides.
   candidates.sort((a, b) => b.offset - a.offset || rankOf(subject, a) - rankOf(subject, b))
   const verdict = await matchCandidates(subject, marks, candidates, signal)
+  const addsLines = verdict === undefined || (verdict.kind === 'continues' && content.size > verdict.position.offset)
+  if (addsLines && (await mayBeFreshCopy(subject, signal)))
+    return { kind: 'doubt', doubt: startOf(subject.activePath!) }
   if (verdict !== undefined) return verdict
-
-  if (await mayBeFreshCopy(subject, signal)) return { kind: 'doubt', doubt: startOf(subject.activePath!) }
 
   const predecessor = predecessorOf(subject, marks, positions)
   if (predecessor === undefined || (await isStillThere(predecessor, signal))) return { kind: 'new' }

@@ -99,6 +99,20 @@ describe('which file is which', () => {
     await eventually(() => expect(wal.committedIndex).toBe(2))
   })
 
+  it('stores a small file once during copytruncate, even if it begins with all bytes of a deleted one', async () => {
+    const { path, run, stored } = await setUp()
+    fs.writeFileSync(path('a.log.2'), 'header\n')
+    await run()
+    fs.writeFileSync(path('a.log.1'), 'header\na\n')
+    fs.utimesSync(path('a.log.1'), 1, 1)
+    fs.writeFileSync(path('a.log'), 'header\na\nb\n')
+    fs.rmSync(path('a.log.2'))
+    await run({ settleMs: 600_000 })
+    fs.truncateSync(path('a.log'))
+    await run()
+    expect((await stored()).filter(line => line !== 'header')).toEqual(['a', 'b'])
+  })
+
   it('lists earlier cumulative exports as copies, also after a restart', async () => {
     const { path, run } = await setUp()
     for (let day = 1; day <= 3; day++) {
