@@ -118,6 +118,35 @@ export function runSuite(connect: (path: string) => Database): void {
     await Promise.all([wal.close(), running])
   })
 
+  it('lets retention delete nothing that a restored database has applied again but not synced', async () => {
+    const wal = await open({ retention: { maxBytes: 512 << 10, holdForConsumers: ['sums'] } })
+    const key = 'k'.repeat(200)
+    await pipeline(Array(1000).fill(1), wal.writable({ key }))
+    const stopping = new AbortController()
+    const firstRun = sumsIn(openDatabase(), wal).run('sums', { signal: stopping.signal })
+    await wal.waitForProcessed('sums', 1000)
+    stopping.abort()
+    await firstRun
+
+    const restored = openDatabase('', 'restored.db')
+    let canSync = false
+    function exec(sql: string) {
+      if (!canSync && /synchronous = EXTRA/.test(sql)) throw new Error('disk I/O error')
+      restored.exec(sql)
+    }
+    const model = sumsIn({ exec, prepare: (sql: string) => restored.prepare(sql), close() {} }, wal)
+    const running = model.run('sums')
+    await until(() => model.readPosition() !== null)
+    const paused = once(wal, 'pause')
+    const importing = pipeline(Array(3000).fill(1), wal.writable({ key }))
+    await paused
+    expect(wal.firstIndex).toBe(1)
+
+    canSync = true
+    await importing
+    await Promise.all([wal.close(), running])
+  })
+
   it('backs off when the database is locked, instead of searching for a bad entry', async () => {
     const { logger, lines } = fakeLogger()
     const wal = await open({ logger })

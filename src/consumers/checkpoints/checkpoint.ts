@@ -59,6 +59,8 @@ export class Checkpoint {
   #stored: Position | undefined
   /** A start or seek position that is not stored yet. Resuming from anything earlier would undo the user's choice. */
   #unstoredSeek: Position | undefined
+  /** The last seek that went back, until a write that began after it has succeeded. */
+  #unstoredRewind: Position | undefined
   #failure: StoredFailure | undefined
   #storedFailure: StoredFailure | undefined
   #loadError: WalError | undefined
@@ -160,6 +162,14 @@ export class Checkpoint {
     return this.#stored
   }
 
+  /**
+   * Whether power loss can undo more than what follows `stored`. That is so until `beforeWrite` has succeeded, at first
+   * and after a seek back, as for a restored view.
+   */
+  get lacksSyncedPosition(): boolean {
+    return this.beforeWrite !== undefined && (this.#stored === undefined || this.#unstoredRewind !== undefined)
+  }
+
   /** Why the last run stopped, in this process or an earlier one. */
   get failure(): StoredFailure | undefined {
     return this.#failure
@@ -184,6 +194,7 @@ export class Checkpoint {
 
   /** Moves to a position chosen by the user, in either direction. */
   seek(position: Position, schedule: WriteSchedule): void {
+    if (position.index < (this.#current?.index ?? 0)) this.#unstoredRewind = position
     this.#set(position, schedule)
     this.#unstoredSeek = position
   }
@@ -343,6 +354,7 @@ export class Checkpoint {
     // Both can change during the write, which must then not mark the new values as stored.
     const failure = this.#failure
     const seek = this.#unstoredSeek
+    const rewind = this.#unstoredRewind
     const takeOver = this.hasSeveralWriters || (this.#takesOver && seek !== undefined)
     const hasMoved = position !== this.#stored
     const hasChanged = hasMoved || failure !== this.#storedFailure
@@ -368,6 +380,7 @@ export class Checkpoint {
     this.#storedFailure = failure
     if (takeOver && this.#unstoredSeek === seek) this.#takesOver = false
     if (this.#unstoredSeek === seek) this.#unstoredSeek = undefined
+    if (this.#unstoredRewind === rewind) this.#unstoredRewind = undefined
     if (hasMoved) onStored(position.index)
   }
 
