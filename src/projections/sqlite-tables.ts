@@ -44,6 +44,11 @@ export class SqliteTables<T> {
     return (isOpen ?? open) === false
   }
 
+  /** Equal for all connections to one database: its file, or the connection itself if it has no file. */
+  identity(): unknown {
+    return this.#pragma('database_list').file || this.#options.database
+  }
+
   /** Async functions are not even called, because whatever follows the first await would write after the rollback. */
   assertSynchronous(): void {
     for (const name of ['apply', 'onDelete'] as const)

@@ -84,6 +84,25 @@ export function runSuite(connect: (path: string) => Database): void {
     await Promise.all([wal.close(), running])
   })
 
+  it('refuses a second read model on a database for as long as the first one runs', async () => {
+    const wal = await open()
+    const database = openDatabase()
+    const [first, second] = [sumsIn(database, wal), sumsIn(database, wal)]
+    const stop = new AbortController()
+    const running = first.run('first', { signal: stop.signal })
+    const elsewhere = sumsIn(openDatabase('', 'other.db'), wal).run('elsewhere')
+    await walError(first.run('first'), 'WAL_CONSUMER_ACTIVE')
+    await walError(second.run('second'), 'WAL_MISMATCH')
+
+    stop.abort()
+    await running
+    const renamed = second.run('second')
+    await fill(wal, 3)
+    await wal.waitForProcessed('second', 3)
+    expect(second.stored()).toBe(3)
+    await Promise.all([wal.close(), elsewhere, renamed])
+  })
+
   it.each(['run', 'catchUp'])('lets retention delete only what survives power loss, after %s()', async first => {
     const wal = await open({ retention: { deleteConsumed: true, holdForConsumers: ['sums'] } })
     const { database, afterPowerLoss } = withPowerLoss()
