@@ -26,7 +26,7 @@ import {
 } from './fingerprint.js'
 import type { Place } from './names.js'
 import { FileChanged, HEAD_BYTES, OpenFile, UnreadableFile } from './open-file.js'
-import type { Position } from './positions.js'
+import type { Position, Positions } from './positions.js'
 
 /** Unrelated files often share fewer bytes than this: a header, a greeting, or the same small order. */
 export const PROOF_BYTES = 1024
@@ -52,10 +52,19 @@ export type Verdict =
 type Relation = 'gone' | 'different' | 'shorter' | 'equal' | 'longer'
 
 /** Whether a file continues the position that was last read from its inode. This is the usual case, and the cheap one. */
-export async function continuesOwn(subject: Subject, position: Position): Promise<boolean> {
-  // Without birth times, the inode number may have been reused.
-  const isUnproven = position.offset < PROOF_BYTES && !isSameFile(subject, position)
-  return !(isUnproven && hasLostSuffix(subject, position)) && continues(subject.content, position)
+export async function continuesOwn(subject: Subject, position: Position, positions: Positions): Promise<boolean> {
+  const { content } = subject
+  if (!(await continues(content, position))) return false
+  if (position.offset >= PROOF_BYTES || isSameFile(subject, position)) return true
+
+  // Without birth times, the inode number may have been reused. A few equal bytes must not outweigh a longer match.
+  if (hasLostSuffix(subject, position)) return false
+  const marks = marksOf(content, content.size)
+  for (const other of positions.all) {
+    const isLonger = other.offset > position.offset && isCandidate(subject, marks, other)
+    if (isLonger && (await continues(content, other))) return false
+  }
+  return true
 }
 
 /** `positions` must be in the order of their creation, and their holders must come from a fresh listing. */

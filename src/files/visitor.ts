@@ -90,7 +90,7 @@ export class Visitor {
     const activePath = location.isRotated ? inventory.fileAt(withoutRotationSuffix(file.path))?.path : undefined
     const subject: Subject = { ...location, content, isSettled, keepsRest, activePath }
 
-    if (position === undefined || !(await continuesOwn(subject, position))) {
+    if (position === undefined || !(await continuesOwn(subject, position, positions))) {
       if (cause === 'event') throw new FileChanged()
       inventory.release(file)
       file.position = undefined

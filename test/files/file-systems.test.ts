@@ -55,6 +55,19 @@ describe.each<[string, (stats: fs.BigIntStats) => Partial<fs.BigIntStats>]>([
     expect(await run()).toMatchObject({ entries: 0, unread: [] })
   })
 
+  it('prefers a longer match to a reused inode number', async () => {
+    const { path, run } = await setUp()
+    await alterStats(alter)
+    fs.writeFileSync(path('a.log.2'), 'header\n')
+    await run()
+    fs.writeFileSync(path('a.log.1'), 'header\na\n')
+    await run()
+    // A move to another disk can give a file the inode number of a deleted one.
+    fs.appendFileSync(path('a.log.2'), 'a\n')
+    fs.renameSync(path('a.log.2'), path('a.log.1'))
+    expect(await run()).toMatchObject({ entries: 0, unread: [] })
+  })
+
   it('stores or logs a small file that has the inode number and the bytes of a deleted one', async () => {
     const { path, run, warnings } = await setUp()
     await alterStats(stats => ({ ...(stats.isFile() && { ino: 7n }), ...alter(stats) }))
