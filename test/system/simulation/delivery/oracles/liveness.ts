@@ -95,6 +95,8 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
     waits.set(lane, Math.max(waits.get(lane) ?? 0, clock.now + forMs))
   /** The lanes whose calls may count as retries, which they still do after a restart. */
   const failing = new Set<Lane | undefined>()
+  const hasEverFailed = new Set<Lane | undefined>()
+  let { directory } = service
   const mayBeRetry = (message: Message) => failing.has(ledger.laneOf(message)) || service.isUndecodable(message, 0)
   const retrying = new WeakSet<Work>()
   let retrySlotsFullAt = 0
@@ -103,6 +105,11 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
   let resumeMs = readMs
 
   consumer.on('run', () => (resumeMs = readMs + 1.5 * (service.plan.diskLatencyMs ?? 0) * ledger.heads().length))
+  // The checkpoint in a backup lists the keys that were retrying then, even if they have succeeded since.
+  service.on('open', () => {
+    if (service.directory !== directory) for (const lane of hasEverFailed) failing.add(lane)
+    directory = service.directory
+  })
   consumer.on('end', work => {
     const holdsAll = busy.size >= concurrency || allows('seekWaitsForCalls', consumer.isVoid(work))
     wait(holdsAll ? undefined : work.lane, 0)
@@ -112,6 +119,7 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
   consumer.on('reply', ({ lane }, { status }) => {
     if (status === 200) return void failing.delete(lane)
     failing.add(lane)
+    hasEverFailed.add(lane)
     wait(consumer.pausesAsAWhole ? undefined : lane, policy.failures.get(lane)!.retryAfterMs)
   })
   consumer.on('reportFailed', ({ lane }) => {
