@@ -2,10 +2,15 @@
 import { basename, dirname, join } from 'node:path'
 import { isMissing } from '../file-system/errno.js'
 import { originalNames } from './names.js'
-import { entriesOf, realPathOf, type Stats, statOf, targetOf } from './system.js'
+import { type Entry, entriesOf, realPathOf, type Stats, statOf, targetOf } from './system.js'
 
 /** Editors and rsync use such names for temporary copies. */
 const IGNORED_NAME = /^\.|~$/
+/**
+ * `match` can select a file by any of its paths, so a link to a folder is followed under several. But if folders link to
+ * each other, the number of paths grows with the factorial of theirs.
+ */
+const MAX_PATHS_PER_LINK = 8
 
 export interface ListedFile {
   readonly path: string
@@ -34,6 +39,14 @@ export interface Listing {
   readonly errors: Map<string, ListingError>
 }
 
+/** One of the paths that lead to a link to a folder. */
+interface FolderLink {
+  readonly name: string
+  /** The real path of the link's own folder, joined with its name. It is the same for all paths to the link. */
+  readonly location: string
+  readonly follow: () => Promise<void>
+}
+
 /** Unique among the files that exist at one time. Some network file systems report 0 for every inode. */
 function keyOf(path: string, { dev, ino }: Stats): string {
   return ino === 0n ? path : `${dev}:${ino}`
@@ -47,8 +60,13 @@ export function emptyListing(): Listing {
 export async function listFolder(root: string, match: RegExp, logDirectory: string): Promise<Listing> {
   const lister = new Lister(match, await realPathOf(logDirectory).catch(() => undefined))
   await lister.walk(root, '', []).catch(error => lister.listing.errors.set(root, { name: '', error, isSelected: true }))
+  await lister.followFolderLinks()
   await lister.addRotatedTargets()
   return lister.listing
+}
+
+function contentsOf(folder: string): Promise<[Stats, Entry[]]> {
+  return Promise.all([statOf(folder), entriesOf(folder)])
 }
 
 class Lister {
@@ -57,6 +75,10 @@ class Lister {
   readonly #logDirectory: string | undefined
   /** For each folder that links point into, the name of the link to each target. */
   readonly #targets = new Map<string, Map<string, string>>()
+  /** Those that walk() has found, and that have not been followed yet. */
+  readonly #folderLinks: FolderLink[] = []
+  /** By real path, so walk() reads a folder once, however many paths lead to it. */
+  readonly #contents = new Map<string, Promise<[Stats, Entry[]]>>()
 
   constructor(match: RegExp, logDirectory: string | undefined) {
     this.#match = match
@@ -70,8 +92,10 @@ class Lister {
     const descend = (path: string, name: string) =>
       this.#attempt(path, name, false, () => this.walk(path, `${name}/`, [...ancestors, realPath]))
 
+    if (!this.#contents.has(realPath)) this.#contents.set(realPath, contentsOf(folder))
+
     const visits: Promise<void>[] = []
-    for (const entry of await this.#read(folder)) {
+    for (const entry of await this.#read(folder, this.#contents.get(realPath))) {
       const name = prefix + entry.name
       const isSelected = this.#selects(name)
       if (entry.isFile() && !isSelected) continue
@@ -84,7 +108,8 @@ class Lister {
           if (target !== undefined && isMissing(error)) this.#addTarget(target, name)
           throw error
         })
-        if (stats.isDirectory()) return descend(path, name)
+        if (stats.isDirectory())
+          this.#folderLinks.push({ name, location: join(realPath, entry.name), follow: () => descend(path, name) })
         if (!stats.isFile() || !isSelected) return
         this.#add({ path, name, stats, isLinked })
         if (target !== undefined) this.#addTarget(target, name)
@@ -94,9 +119,24 @@ class Lister {
     await Promise.all(visits)
   }
 
+  /** Paths with fewer links come first, and then the name decides, so that each listing follows the same ones. */
+  async followFolderLinks(): Promise<void> {
+    const counts = new Map<string, number>()
+    while (this.#folderLinks.length > 0) {
+      const walks: Promise<void>[] = []
+      for (const { location, follow } of this.#folderLinks.splice(0).sort((a, b) => (a.name < b.name ? -1 : 1))) {
+        const count = counts.get(location) ?? 0
+        counts.set(location, count + 1)
+        if (count < MAX_PATHS_PER_LINK) walks.push(follow())
+      }
+      await Promise.all(walks)
+    }
+  }
+
   /** The target of a link is rotated in its own folder. Such a file gets the name of the link, with its own suffix. */
   async addRotatedTargets(): Promise<void> {
     const listTargets = async (folder: string, links: Map<string, string>) => {
+      // The folder is read again, because a rotation since walk() may have given the link a new target.
       for (const entry of await this.#read(folder)) {
         const target = originalNames(entry.name).find(name => links.has(name))
         if (target === undefined) continue
@@ -119,8 +159,8 @@ class Lister {
     )
   }
 
-  async #read(folder: string) {
-    const [stats, entries] = await Promise.all([statOf(folder), entriesOf(folder)])
+  async #read(folder: string, contents = contentsOf(folder)) {
+    const [stats, entries] = await contents
     this.listing.folders.set(folder, stats)
     return entries.filter(({ name }) => !IGNORED_NAME.test(name))
   }

@@ -3,12 +3,13 @@
  * programs, so they are on the real disk even if the log is on a simulated one. And following them needs what that
  * interface refuses or lacks: symbolic links, birth and change times, and events for a whole folder.
  */
-import { type BigIntStats, constants, watch } from 'node:fs'
+import { type BigIntStats, constants, type Dirent, watch } from 'node:fs'
 import { type FileHandle, open, readdir, readlink, realpath, stat } from 'node:fs/promises'
 import { dirname, resolve } from 'node:path'
 import { ignoreMissing } from '../file-system/errno.js'
 
 export type Stats = BigIntStats
+export type Entry = Dirent
 export type Handle = FileHandle
 
 /** Follows symbolic links. */
