@@ -16,11 +16,14 @@ export interface Doubt {
   readonly outlastsWrites?: boolean
 }
 
-export const NO_ROOM: Doubt = {
-  reason: 'limit',
-  detail: `A log follows at most ${MAX_FILES} files, and fewer if it has many other producers`,
-  remedy:
-    'Move the oldest files out of the folder. Keep any that is then logged as vanished, because it was not stored',
+export function noRoom(otherNames: readonly string[]): Doubt {
+  const detail = `A log follows at most ${MAX_FILES} files, and fewer if it has many other producers`
+  let remedy =
+    'Move the oldest files out of the folder. Keep any that is listed as unread or is then logged as vanished, because it was not stored'
+  // Only a call for a name finds out which of its files are gone.
+  if (otherNames.length > 0)
+    remedy += `. The limit is shared with other names (${otherNames.join(', ')}). Do the same in their folders, and call followFiles() for them too, without closing the log in between. If a name will never be used again, delete the producers that begin with walrus-files:<name>: instead`
+  return { reason: 'limit', detail, remedy }
 }
 
 export function unterminated(bytes: number): Doubt {

@@ -67,6 +67,15 @@ export class Positions {
     return this.#room > 0
   }
 
+  /** The other names that have positions in the log, whether or not they have run since it was opened. */
+  get otherNames(): string[] {
+    const names = new Set<string>()
+    const own = `${this.#prefix}:`
+    for (const id of this.#log.acceptedProducers().keys())
+      if (id.startsWith(ID_PREFIX) && !id.startsWith(own)) names.add(id.split(':', 2)[1]!)
+    return [...names]
+  }
+
   get #room(): number {
     const producers = this.#log.acceptedProducers()
     let files = 0

@@ -3,7 +3,7 @@ import type { Log } from '../core/backend.js'
 import type { Clock } from '../util/clock.js'
 import { batchLimit, readBatches } from './batches.js'
 import { type Content, contentOf } from './content.js'
-import { type Doubt, NO_ROOM, unreadable, unterminated } from './doubts.js'
+import { type Doubt, noRoom, unreadable, unterminated } from './doubts.js'
 import { type Fingerprint, headOf, isSameFile, marksOf, mayBeSameFile, type Progress } from './fingerprint.js'
 import { continuesOwn, identify, PROOF_BYTES, type Subject } from './identity.js'
 import type { Inventory, Notify, TrackedFile } from './inventory.js'
@@ -96,7 +96,7 @@ export class Visitor {
       file.position = undefined
       const found = await this.#identify(file.path, subject)
       if (found !== undefined && 'reason' in found) return found
-      if (found === undefined && !positions.hasRoom) return NO_ROOM
+      if (found === undefined && !positions.hasRoom) return noRoom(positions.otherNames)
       position = found ?? positions.create()
       inventory.assign(file, position)
     }

@@ -62,6 +62,25 @@ describe('the limit', () => {
     expect(wal.lastIndex).toBe(16)
   })
 
+  it('names the other names that hold the places, and reads the file once they have run', async () => {
+    const { wal, open, run, write, remove } = await setUpCrowded()
+    const a = { name: 'a', match: /^a/ }
+    const b = { name: 'b', match: /^b/ }
+    write('a', 10)
+    await run(a)
+    await wal.close()
+    remove('a', 10)
+    write('b', 1)
+
+    const reopened = await open('log')
+    const { unread } = await run(b, reopened)
+    expect(unread).toMatchObject([
+      { message: expect.stringMatching(/other names \(a\).*call followFiles\(\) for them/) },
+    ])
+    await run(a, reopened)
+    expect(await run(b, reopened)).toMatchObject({ entries: 1, unread: [] })
+  })
+
   it('forgets nothing while the folder is empty and no file needs room', async () => {
     const { run, write, remove } = await setUpCrowded()
     write('a', 10)
