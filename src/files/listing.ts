@@ -41,6 +41,7 @@ export interface Listing {
 
 /** One of the paths that lead to a link to a folder. */
 interface FolderLink {
+  readonly path: string
   readonly name: string
   /** The real path of the link's own folder, joined with its name. It is the same for all paths to the link. */
   readonly location: string
@@ -109,7 +110,12 @@ class Lister {
           throw error
         })
         if (stats.isDirectory())
-          this.#folderLinks.push({ name, location: join(realPath, entry.name), follow: () => descend(path, name) })
+          this.#folderLinks.push({
+            path,
+            name,
+            location: join(realPath, entry.name),
+            follow: () => descend(path, name),
+          })
         if (!stats.isFile() || !isSelected) return
         this.#add({ path, name, stats, isLinked })
         if (target !== undefined) this.#addTarget(target, name)
@@ -124,10 +130,15 @@ class Lister {
     const counts = new Map<string, number>()
     while (this.#folderLinks.length > 0) {
       const walks: Promise<void>[] = []
-      for (const { location, follow } of this.#folderLinks.splice(0).sort((a, b) => (a.name < b.name ? -1 : 1))) {
+      const links = this.#folderLinks.splice(0).sort((a, b) => (a.name < b.name ? -1 : 1))
+      for (const { path, name, location, follow } of links) {
         const count = counts.get(location) ?? 0
         counts.set(location, count + 1)
         if (count < MAX_PATHS_PER_LINK) walks.push(follow())
+        else if (count === MAX_PATHS_PER_LINK) {
+          const error = new Error(`The link ${location} is followed only under its ${count} shortest paths`)
+          this.listing.errors.set(path, { name, error, isSelected: false })
+        }
       }
       await Promise.all(walks)
     }

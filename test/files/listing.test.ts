@@ -39,7 +39,9 @@ it.runIf(canLinkDirectories())(
     }
     const list = () => listFolder(inbox, /\.log$/, wal.directory)
     const [first, second] = await Promise.all([list(), list()])
-    expect([first.files.size, first.errors.size]).toEqual([6, 0])
+    expect(first.files.size).toBe(6)
+    // Each of the 30 links is reported once, and none fails health().
+    expect([...first.errors.values()].map(({ isSelected }) => isSelected)).toEqual(Array(30).fill(false))
     // The 7 real folders, and 8 paths for each of the 30 links. There are 1,957 paths without a loop.
     expect(first.folders.size).toBeLessThanOrEqual(7 + 8 * 30)
     expect(second.keys).toEqual(first.keys)
