@@ -22,6 +22,8 @@ export class SqliteTables<T> {
   readonly #onDeleteRule: OnDeleteRule
   readonly #select: { get(): unknown }
   readonly #replace: { run(...values: string[]): unknown }
+  /** Set from a failed sync until the commits before it have been written again. */
+  #mayHaveLostPages = false
 
   constructor(internals: WalInternals, options: ReadModelOptions<T>) {
     this.#options = options
@@ -111,12 +113,18 @@ export class SqliteTables<T> {
     // EXTRA equals FULL in WAL mode. A rollback journal needs it, or the journal can return and undo the commit.
     database.exec('PRAGMA synchronous = EXTRA')
     try {
+      // Linux never writes the pages of a failed fsync again, and a hole in SQLite's log cuts off all later commits.
+      if (this.#mayHaveLostPages && this.#pragma('wal_checkpoint(TRUNCATE)').busy)
+        throw new Error("after a failed sync, SQLite's write-ahead log must be emptied, but a query is open")
+
       this.#inTransaction(() => {
+        this.#mayHaveLostPages = true
         const position = this.position()
         // SQLite can skip a write that changes nothing, and then syncs nothing.
         database.exec('DELETE FROM walrus_position')
         if (position !== undefined) this.#store(position)
       })
+      this.#mayHaveLostPages = false
     } finally {
       database.exec(`PRAGMA synchronous = ${synchronous}`)
     }
