@@ -1,6 +1,6 @@
-import { collectionMembers } from '../../core/depth.js'
+import { collectionMembers, isObject } from '../../core/depth.js'
 import { builtin, types } from '../../util/builtins.js'
-import { isPlainData } from '../../util/plain-object.js'
+import { isPlainData, isPlainObject } from '../../util/plain-object.js'
 
 /** The names that survive cloning, from StructuredSerializeInternal in the HTML standard. Any other becomes 'Error'. */
 const ERROR_NAMES = ['Error', 'EvalError', 'RangeError', 'ReferenceError', 'SyntaxError', 'TypeError', 'URIError']
@@ -25,6 +25,26 @@ export function plainMembers(value: object): Iterable<unknown> | undefined {
   throw new Error(
     `An instance of ${className(value)} would be loaded without its class and its #private fields. Convert it to plain objects, arrays, Maps and Sets before save(), and rebuild it after load(). Or pass snapshotStore() an encoding that does both`,
   )
+}
+
+/** Throws for a getter of a plain object, at any depth, because it would be loaded as a fixed value. */
+export function assertNoGetters(state: unknown): void {
+  // The loop also visits what it adds, and each object once.
+  const objects = new Set<object>()
+  const add = (value: unknown) => isObject(value) && objects.add(value)
+  add(state)
+
+  for (const object of objects) {
+    if (!isPlainObject(object)) {
+      for (const member of collectionMembers(object) ?? []) add(member)
+      continue
+    }
+    for (const name of Object.keys(object)) {
+      const { get, value } = Object.getOwnPropertyDescriptor(object, name)!
+      if (get) throw new Error(`The getter '${name}' would be loaded as a fixed value. Use a function of the state`)
+      add(value)
+    }
+  }
 }
 
 /** It compares names, because values can come from another realm. A subclass inherits the tag, but not the name. */
