@@ -17,6 +17,13 @@ export class Halving {
   #pending: string | undefined
   /** The last kind of error that has gone away by itself. */
   #transient: string | undefined
+  /** The kind of error for which this class has last halved a chunk. */
+  #cause: string | undefined
+
+  /** Whether the error that went away last says nothing about the size, because the halving was for another. */
+  get keepsSize(): boolean {
+    return this.#cause !== undefined && this.#cause !== this.#transient
+  }
 
   /** `attempt` counts the failures of this chunk, from 1. */
   afterFailure(error: unknown, attempt: number, canSplit: boolean): 'retry' | 'split' {
@@ -24,6 +31,7 @@ export class Halving {
     const isTransient = kind === this.#transient
     const splits = canSplit && attempt >= (isTransient ? ATTEMPTS_IF_TRANSIENT : ATTEMPTS)
     if (splits && isTransient) this.#transient = undefined
+    if (splits) this.#cause = kind
     this.#pending = splits ? undefined : kind
     return splits ? 'split' : 'retry'
   }
