@@ -203,6 +203,7 @@ export class Inventory {
     const isLasting = found.isSettled || (doubt.outlastsWrites === true && (once || now - since >= settleMs))
     let retryAt = now
     if (isLasting && isFinal(file, doubt)) retryAt = Infinity
+    else if (doubt.reason === 'unterminated' && !once) retryAt = file.changedAt + settleMs
     else if (isLasting && previous?.isLasting) retryAt += RETRY_FACTOR * settleMs
     file.doubt = { ...doubt, since, isLasting, retryAt }
 

@@ -86,7 +86,7 @@ export class Visitor {
     const content = await contentOf(open, file.overheadBytes)
     file.overheadBytes = open.size - content.size
     if (content.size === 0) return undefined
-    const keepsRest = content.gzipHash !== '' || (options.unterminated === 'keep' && isSettled)
+    const keepsRest = options.unterminated === 'keep' && isSettled
     const activePath = location.isRotated ? inventory.fileAt(withoutRotationSuffix(file.path))?.path : undefined
     const subject: Subject = { ...location, content, isSettled, keepsRest, activePath }
 

@@ -138,7 +138,7 @@ describe('gzip', () => {
     const { path, run } = await setUp()
     const whole = gzipSync(lines('a', 30_000))
     fs.writeFileSync(path('a.gz'), whole.subarray(0, -100))
-    fs.writeFileSync(path('b.gz'), Buffer.concat([gzipSync(lines('b', 3)), gzipSync('last')]))
+    fs.writeFileSync(path('b.gz'), Buffer.concat([gzipSync(lines('b', 3)), gzipSync('last\n')]))
     fs.writeFileSync(path('c.zst'), Buffer.from('28b52ffd0a0a0a0a', 'hex'))
     await eventually(async () => expect(reasons(await run())).toEqual(Array(2).fill(['unreadable', true])))
     fs.writeFileSync(path('a.gz'), whole)
