@@ -57,6 +57,7 @@ export class Inventory {
   readonly #files = new Map<string, TrackedFile>()
   readonly #departures = new Set<Departure>()
   #hasBirthTimes = false
+  #hasListed = false
 
   constructor(positions: Positions, settings: Settings) {
     this.#positions = positions
@@ -86,6 +87,7 @@ export class Inventory {
       else this.observe(Object.assign(file, { path: listed.path, name: listed.name }), listed.stats)
     }
     if (added.length > 0) this.#assignByInode(added)
+    this.#hasListed = true
 
     const hasChanged = added.length + removed.length > 0
     if (hasChanged) this.#retryComparisons()
@@ -145,10 +147,10 @@ export class Inventory {
     }
   }
 
-  /** A file server's clock can be ahead. The change then counts from now. */
+  /** A file server's clock can be wrong, so only the first listing relies on it. A later change counts from now. */
   #changeTimeOf({ ctimeMs }: Stats): number {
     const { clock } = this.#settings
-    return clock.monotonic() - Math.max(0, clock.now() - Number(ctimeMs))
+    return clock.monotonic() - (this.#hasListed ? 0 : Math.max(0, clock.now() - Number(ctimeMs)))
   }
 
   // ---- Visits
