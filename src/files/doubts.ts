@@ -14,6 +14,8 @@ export interface Doubt {
   readonly position?: Position
   /** Set if further writes do not help, so that even a busy file is refused after `settleMs`. */
   readonly outlastsWrites?: boolean
+  /** Set for a copy of which only the first lines were compared. If it vanishes, it may take new lines with it. */
+  readonly isGuess?: boolean
 }
 
 export function noRoom(otherNames: readonly string[]): Doubt {

@@ -148,8 +148,11 @@ async function matchCandidates(
       doubt ??= relation === 'equal' ? duplicateOf(position, holder!.path) : copyOf(position)
     } else if (await continues(content, position)) {
       return { kind: 'continues', position }
-    } else if (mayBeStartOf(subject, marks, position)) {
+    } else if (isShortCopy(subject, marks, position)) {
       doubt ??= copyOf(position)
+    } else if (content.size < position.offset && !subject.isSettled) {
+      // It may be an upload in progress.
+      doubt ??= { ...copyOf(position), isGuess: true }
     } else if (coversHead(content, position) || !isSuccessor(subject, position)) {
       // Otherwise only the first lines are known to be equal, and those are the banner that the writer repeats.
       doubt ??= editOf(position)
@@ -158,16 +161,17 @@ async function matchCandidates(
   return doubt && { kind: 'doubt', doubt }
 }
 
-/**
- * An upload in progress is shorter than what was stored, and so is a copy that copytruncate made before the last lines were
- * read. Once the file has settled, it must look like such a copy, and the fingerprint must cover its start.
- */
-function mayBeStartOf(subject: Subject, marks: string, position: Position): boolean {
+/** Whether it looks like a copy that was made before the last lines were read, and the fingerprint covers its start. */
+function isShortCopy(subject: Subject, marks: string, position: Position): boolean {
   const { content } = subject
   if (content.size >= position.offset) return false
-  if (!subject.isSettled) return true
   const isVerified = coversHead(content, position) || !hasAllMarks(marks)
-  return isVerified && (subject.isRotated || isSmall(content, position))
+  return isVerified && (isRotatedCopy(subject, position) || isSmall(content, position))
+}
+
+/** Whether this is what compression or copytruncate makes of a file. */
+export function isRotatedCopy({ content, isRotated }: Subject, original: Position): boolean {
+  return isRotated && (content.gzipHash !== '' ? original.gzipHash === '' : !original.isRotated)
 }
 
 /**

@@ -325,6 +325,7 @@ function isFinal(file: TrackedFile, { reason, position }: Doubt): boolean {
 function positionCovering(file: TrackedFile): Position | undefined {
   const { doubt } = file
   if (doubt?.reason !== 'copy' && doubt?.reason !== 'duplicate') return file.position
+  if (doubt.isGuess) return undefined
   // A small twin would have been stored once it had settled.
   return doubt.isLasting || contentBytes(file) >= PROOF_BYTES ? doubt.position : undefined
 }

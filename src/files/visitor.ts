@@ -5,7 +5,7 @@ import { batchLimit, readBatches } from './batches.js'
 import { type Content, contentOf } from './content.js'
 import { type Doubt, noRoom, unreadable, unterminated } from './doubts.js'
 import { type Fingerprint, headOf, isSameFile, marksOf, mayBeSameFile, type Progress } from './fingerprint.js'
-import { continuesOwn, identify, PROOF_BYTES, type Subject } from './identity.js'
+import { continuesOwn, identify, isRotatedCopy, PROOF_BYTES, type Subject } from './identity.js'
 import type { Inventory, Notify, TrackedFile } from './inventory.js'
 import { placeOf, withoutRotationSuffix } from './names.js'
 import { FileChanged, HEAD_BYTES, OpenFile, UnreadableFile } from './open-file.js'
@@ -185,9 +185,4 @@ function fingerprintAt({ offset, check }: Progress, subject: Subject, previous: 
 
 function startOf(content: Content, offset: number) {
   return { head: headOf(content, offset), marks: marksOf(content, offset) }
-}
-
-/** Whether this is what compression or copytruncate makes of a file. */
-function isRotatedCopy({ content, isRotated }: Subject, original: Position): boolean {
-  return isRotated && (content.gzipHash !== '' ? original.gzipHash === '' : !original.isRotated)
 }
