@@ -90,6 +90,7 @@ export class Visitor {
     const activePath = location.isRotated ? inventory.fileAt(withoutRotationSuffix(file.path))?.path : undefined
     const subject: Subject = { ...location, content, isSettled, keepsRest, activePath }
 
+    let wasMissing = false
     if (position === undefined || !(await continuesOwn(subject, position, positions))) {
       if (cause === 'event') throw new FileChanged()
       inventory.release(file)
@@ -98,10 +99,11 @@ export class Visitor {
       if (found !== undefined && 'reason' in found) return found
       if (found === undefined && !positions.hasRoom) return noRoom(positions.otherNames)
       position = found ?? positions.create()
+      wasMissing = position.missingSince !== undefined
       inventory.assign(file, position)
     }
 
-    this.#logTakeover(file.path, subject, position)
+    this.#logTakeover(file.path, subject, position, wasMissing)
     if (content.size > position.offset) await open.sync()
     await this.#store(file.path, subject, position)
     return content.size > position.offset ? unterminated(content.size - position.offset) : undefined
@@ -124,16 +126,16 @@ export class Visitor {
   }
 
   /** The start of a file is skipped because another file had it. Only parts of the two were compared, so say so. */
-  #logTakeover(path: string, subject: Subject, position: Position): void {
+  #logTakeover(path: string, subject: Subject, position: Position, wasMissing: boolean): void {
     const { offset } = position
     if (offset === 0) return
     const { notify } = this.#context
     const isOtherInode = !mayBeSameFile(subject, position)
     const isSmall = offset < PROOF_BYTES
     const isOtherName = subject.stem !== position.stem
-    // A rotated file rarely grows, so this may be a later file whose writer has repeated itself.
-    const mayRepeat =
-      isOtherInode && position.isRotated && !isRotatedCopy(subject, position) && (isSmall || !subject.isRotated)
+    // A rotated or deleted file rarely grows, so this may be a later file whose writer has repeated itself.
+    const wasFinished = wasMissing || (position.isRotated && (isSmall || !subject.isRotated))
+    const mayRepeat = isOtherInode && wasFinished && !isRotatedCopy(subject, position)
 
     if (isOtherInode && subject.content.size === offset) {
       this.counts.skippedFiles++
