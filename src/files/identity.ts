@@ -141,10 +141,10 @@ async function matchCandidates(
     if (hasTwin && holder !== undefined && position.isRotated) continue
 
     const relation = holder === undefined ? 'gone' : await compare(content, holder.path, position, signal)
-    if (relation === 'different' || (relation === 'longer' && isSmall(content, position))) continue
+    if (relation === 'different') continue
     if (relation === 'equal' || relation === 'shorter') {
       hasTwin = true
-      if (isSmall(content, position) && subject.isSettled) continue
+      if (content.size < PROOF_BYTES && subject.isSettled) continue
       doubt ??= relation === 'equal' ? duplicateOf(position, holder!.path) : copyOf(position)
     } else if (await continues(content, position)) {
       return { kind: 'continues', position }
@@ -196,7 +196,8 @@ function compare(content: Content, path: string, position: Position, signal: Abo
     if (!(await continues(other, position))) return 'gone'
     if (!isEqual) return 'different'
     if (content.size === other.size) return 'equal'
-    return content.size > other.size ? 'longer' : 'shorter'
+    if (content.size < other.size) return 'shorter'
+    return other.size < PROOF_BYTES ? 'different' : 'longer'
   })
 }
 
