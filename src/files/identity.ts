@@ -33,6 +33,7 @@ export const PROOF_BYTES = 1024
 
 /** The file that is to be identified. */
 export interface Subject extends Inode, Place {
+  readonly path: string
   readonly content: Content
   /** Whether it has been unchanged for `settleMs`. */
   readonly isSettled: boolean
@@ -138,11 +139,13 @@ async function matchCandidates(
     if (doubt !== undefined && content.size > position.offset) break
     // Nothing truncates a rotated file, so it could only be one more twin. Opening each would take quadratic time.
     const { holder } = position
-    if (hasTwin && holder !== undefined && position.isRotated) continue
+    const isGzipPair = holder?.path.replace(/\.gz$/, '') === subject.path.replace(/\.gz$/, '')
+    if (hasTwin && holder !== undefined && position.isRotated && !isGzipPair) continue
 
     const relation = holder === undefined ? 'gone' : await compare(content, holder.path, position, signal)
     if (relation === 'different') continue
     if (relation === 'equal' || relation === 'shorter') {
+      if (isGzipPair && subject.isSettled) return { kind: 'doubt', doubt: copyOf(position) }
       hasTwin = true
       if (content.size < PROOF_BYTES && subject.isSettled) continue
       doubt ??= relation === 'equal' ? duplicateOf(position, holder!.path) : copyOf(position)

@@ -88,7 +88,7 @@ export class Visitor {
     if (content.size === 0) return undefined
     const keepsRest = options.unterminated === 'keep' && isSettled
     const activePath = location.isRotated ? inventory.fileAt(withoutRotationSuffix(file.path))?.path : undefined
-    const subject: Subject = { ...location, content, isSettled, keepsRest, activePath }
+    const subject: Subject = { ...location, path: file.path, content, isSettled, keepsRest, activePath }
 
     let wasMissing = false
     if (position === undefined || !(await continuesOwn(subject, position, positions))) {
