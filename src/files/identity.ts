@@ -39,8 +39,8 @@ export interface Subject extends Inode, Place {
   readonly isSettled: boolean
   /** Whether a last line without a newline counts. */
   readonly keepsRest: boolean
-  /** For a rotated file, the listed file that has its path without the suffix. */
-  readonly activePath: string | undefined
+  /** For a rotated file, the listed file that has its path without the number or date. */
+  readonly active: { readonly path: string; readonly stem: string } | undefined
 }
 
 export type Verdict =
@@ -85,7 +85,7 @@ export async function identify(
   const verdict = await matchCandidates(subject, marks, candidates, signal)
   const addsLines = verdict === undefined || (verdict.kind === 'continues' && content.size > verdict.position.offset)
   if (addsLines && (await mayBeFreshCopy(subject, signal)))
-    return { kind: 'doubt', doubt: startOf(subject.activePath!) }
+    return { kind: 'doubt', doubt: startOf(subject.active!.path) }
   if (verdict !== undefined) return verdict
 
   const predecessor = predecessorOf(subject, marks, positions)
@@ -111,7 +111,8 @@ function isCandidate(subject: Subject, marks: string, position: Position): boole
   const mayEndInLine = subject.stem === position.stem && position.offset < content.head.length
   const storedMarks = mayEndInLine ? withoutLastMark(position.marks) : position.marks
   if (!marks.startsWith(storedMarks) && !storedMarks.startsWith(marks)) return false
-  const hasItsName = subject.stem === position.stem && !hasLostSuffix(subject, position)
+  const hasItsName =
+    subject.stem === position.stem ? !hasLostSuffix(subject, position) : subject.active?.stem === position.stem
   if (isSmall(content, position) && !hasItsName && !isSameFile(subject, position) && !content.gzipHash) return false
   return !coversHead(content, position) || headOf(content, position.offset) === position.head
 }
@@ -173,17 +174,18 @@ function isShortCopy(subject: Subject, marks: string, position: Position): boole
 }
 
 /** Whether this is what compression or copytruncate makes of a file. */
-export function isRotatedCopy({ content, isRotated }: Subject, original: Position): boolean {
-  return isRotated && (content.gzipHash !== '' ? original.gzipHash === '' : !original.isRotated)
+export function isRotatedCopy({ content, isRotated, active }: Subject, original: Position): boolean {
+  if (!isRotated && active?.stem !== original.stem) return false
+  return content.gzipHash !== '' ? original.gzipHash === '' : !original.isRotated
 }
 
 /**
  * Rule 3 for an original that has no position yet. If copytruncate's small copy were stored first, rule 2 would not let the
  * original continue it, and its lines would be stored twice.
  */
-async function mayBeFreshCopy({ content, isSettled, activePath }: Subject, signal: AbortSignal): Promise<boolean> {
-  if (activePath === undefined || isSettled || content.size >= PROOF_BYTES || content.gzipHash) return false
-  return withOther(activePath, signal, false, async file => {
+async function mayBeFreshCopy({ content, isSettled, active }: Subject, signal: AbortSignal): Promise<boolean> {
+  if (active === undefined || isSettled || content.size >= PROOF_BYTES || content.gzipHash) return false
+  return withOther(active.path, signal, false, async file => {
     const { head } = await contentOf(file)
     return head.subarray(0, content.size).equals(content.head)
   })

@@ -29,6 +29,15 @@ export function originalNames(name: string): string[] {
   return [name, ...Array.from(parts, ({ index }) => name.slice(0, stem.length + index)).reverse()]
 }
 
+/** The names that a rotator may have copied this one from, if it puts its date before the extension, as in `app__2026-01-01.log`. */
+export function namesWithoutDate(name: string): string[] {
+  const [, base, extension] = /^(.*\d)(\.[a-z]+)(\.gz)?$/.exec(name) ?? []
+  if (base === undefined) return []
+  return originalNames(base)
+    .filter(each => /^.\d{4}-?\d\d-?\d\d/.test(base.slice(each.length)))
+    .map(each => each.replace(/_$/, '') + extension)
+}
+
 export function placeOf(name: string): Place {
   const stem = withoutRotationSuffix(name)
   return { folders: hashFolders(name.split('/').slice(0, -1)), stem: hash(stem, 8), isRotated: stem !== name }

@@ -7,7 +7,7 @@ import { type Doubt, noRoom, unreadable, unterminated } from './doubts.js'
 import { type Fingerprint, headOf, isSameFile, marksOf, mayBeSameFile, type Progress } from './fingerprint.js'
 import { continuesOwn, identify, isRotatedCopy, PROOF_BYTES, type Subject } from './identity.js'
 import type { Inventory, Notify, TrackedFile } from './inventory.js'
-import { placeOf, withoutRotationSuffix } from './names.js'
+import { namesWithoutDate, placeOf, withoutRotationSuffix } from './names.js'
 import { FileChanged, HEAD_BYTES, OpenFile, UnreadableFile } from './open-file.js'
 import type { Position, Positions } from './positions.js'
 import type { FollowFilesOptions } from './types.js'
@@ -87,8 +87,10 @@ export class Visitor {
     file.overheadBytes = open.size - content.size
     if (content.size === 0) return undefined
     const keepsRest = options.unterminated === 'keep' && isSettled
-    const activePath = location.isRotated ? inventory.fileAt(withoutRotationSuffix(file.path))?.path : undefined
-    const subject: Subject = { ...location, path: file.path, content, isSettled, keepsRest, activePath }
+    const origins = [...(location.isRotated ? [withoutRotationSuffix(file.path)] : []), ...namesWithoutDate(file.path)]
+    const origin = origins.map(path => inventory.fileAt(path)).find(other => other !== undefined && other !== file)
+    const active = origin && { path: origin.path, stem: placeOf(origin.name).stem }
+    const subject: Subject = { ...location, path: file.path, content, isSettled, keepsRest, active }
 
     let wasMissing = false
     if (position === undefined || !(await continuesOwn(subject, position, positions))) {
@@ -132,7 +134,7 @@ export class Visitor {
     const { notify } = this.#context
     const isOtherInode = !mayBeSameFile(subject, position)
     const isSmall = offset < PROOF_BYTES
-    const isOtherName = subject.stem !== position.stem
+    const isOtherName = subject.stem !== position.stem && (isSmall || subject.active?.stem !== position.stem)
     // A rotated or deleted file rarely grows, so this may be a later file whose writer has repeated itself.
     const wasFinished = wasMissing || (position.isRotated && (isSmall || !subject.isRotated))
     const mayRepeat = isOtherInode && wasFinished && !isRotatedCopy(subject, position)
