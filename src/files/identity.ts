@@ -137,7 +137,9 @@ async function matchCandidates(
   let hasTwin = false
   for (const position of candidates) {
     // Continuing a shorter match would repeat the lines up to the end of the longer one.
-    if (doubt !== undefined && content.size > position.offset) break
+    // But if the longer one only shares a banner with this file, it must not hide a match that goes further.
+    const sharesBanner = doubt?.reason === 'edited' && !coversHead(content, doubt.position!)
+    if (doubt !== undefined && content.size > position.offset && !(sharesBanner && hasAllMarks(position.marks))) break
     // Nothing truncates a rotated file, so it could only be one more twin. Opening each would take quadratic time.
     const { holder } = position
     const isGzipPair = holder?.path.replace(/\.gz$/, '') === subject.path.replace(/\.gz$/, '')
