@@ -114,6 +114,7 @@ export class OpenFile {
     this.head = await this.read(0, Math.min(size, HEAD_BYTES))
     const magic = this.head.toString('hex', 0, 7)
     if (OTHER_COMPRESSION.test(magic)) throw new UnreadableFile('Only gzip compression is supported')
+    if (/^(fffe|feff)/.test(magic)) throw new UnreadableFile('It is UTF-16, and must be converted to UTF-8')
     if (!GZIP.test(magic)) return
     const end = await this.read(Math.max(0, size - WINDOW_BYTES), size)
     this.gzipHash = hash(Buffer.concat([this.head, end, Buffer.from(String(size))]), 10)
