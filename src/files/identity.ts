@@ -111,10 +111,17 @@ function isCandidate(subject: Subject, marks: string, position: Position): boole
   const mayEndInLine = subject.stem === position.stem && position.offset < content.head.length
   const storedMarks = mayEndInLine ? withoutLastMark(position.marks) : position.marks
   if (!marks.startsWith(storedMarks) && !storedMarks.startsWith(marks)) return false
+  // The holder may have more to compare than what is stored of it.
+  if (provesTooLittle(subject, position) && (position.holder === undefined || content.size < PROOF_BYTES)) return false
+  return !coversHead(content, position) || headOf(content, position.offset) === position.head
+}
+
+/** Rule 2. */
+function provesTooLittle(subject: Subject, position: Position): boolean {
+  const { content } = subject
   const hasItsName =
     subject.stem === position.stem ? !hasLostSuffix(subject, position) : subject.active?.stem === position.stem
-  if (isSmall(content, position) && !hasItsName && !isSameFile(subject, position) && !content.gzipHash) return false
-  return !coversHead(content, position) || headOf(content, position.offset) === position.head
+  return isSmall(content, position) && !hasItsName && !isSameFile(subject, position) && !content.gzipHash
 }
 
 /**
@@ -146,7 +153,7 @@ async function matchCandidates(
     if (hasTwin && holder !== undefined && position.isRotated && !isGzipPair) continue
 
     const relation = holder === undefined ? 'gone' : await compare(content, holder.path, position, signal)
-    if (relation === 'different') continue
+    if (relation === 'different' || (relation === 'gone' && provesTooLittle(subject, position))) continue
     if (relation === 'equal' || relation === 'shorter') {
       if (isGzipPair && subject.isSettled) return { kind: 'doubt', doubt: copyOf(position) }
       hasTwin = true
