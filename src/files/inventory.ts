@@ -161,8 +161,12 @@ export class Inventory {
     return [...this.#files.values()].filter(file => this.isDue(file, hasRoom)).sort(oldestFirst)
   }
 
+  isListed(file: TrackedFile): boolean {
+    return this.#files.get(file.key) === file
+  }
+
   isDue(file: TrackedFile, hasRoom?: boolean): boolean {
-    if (this.#files.get(file.key) !== file) return false
+    if (!this.isListed(file)) return false
     if (hasChanged(file)) return true
     const { doubt } = file
     if (doubt?.reason === 'limit') return hasRoom ?? this.#positions.hasRoom

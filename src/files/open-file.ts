@@ -60,6 +60,11 @@ export class OpenFile {
   /** Opens the file for the duration of `action`. */
   static async use<R>(path: string, signal: AbortSignal, action: (file: OpenFile) => Promise<R>): Promise<R> {
     const handle = await openForReading(path).catch(throwUnreadable)
+    return OpenFile.borrow(handle, signal, action).finally(() => handle.close().catch(() => undefined))
+  }
+
+  /** Like use(), for a file that is open and stays so. */
+  static async borrow<R>(handle: Handle, signal: AbortSignal, action: (file: OpenFile) => Promise<R>): Promise<R> {
     let file: OpenFile | undefined
     try {
       file = new OpenFile(handle, await handle.stat({ bigint: true }).catch(throwUnreadable), signal)
@@ -67,7 +72,6 @@ export class OpenFile {
       return await action(file)
     } finally {
       if (file !== undefined) file.#gunzip?.destroy()
-      await handle.close().catch(() => undefined)
     }
   }
 

@@ -52,6 +52,7 @@ export class Scanner {
       }
     } finally {
       watcher?.close()
+      await this.#visitor.held.close()
       inventory.pendingDepartures()()
     }
   }
@@ -119,6 +120,7 @@ export class Scanner {
     }
 
     const logDepartures = inventory.pendingDepartures()
+    await this.#visitor.held.sweep((file, handle) => this.#whileListing(() => this.#visitor.finish(file, handle)))
     for (const [file, stats] of inventory.due().map(file => [file, file.stats] as const)) {
       if (!inventory.isDue(file)) continue
       // A file that was empty must wait for a listing that has the last lines of its predecessor.
@@ -139,8 +141,12 @@ export class Scanner {
     return this.#inventory.update(listing)
   }
 
+  #visit(file: TrackedFile, cause: Cause): Promise<boolean> {
+    return this.#whileListing(() => this.#visitor.visit(file, cause))
+  }
+
   /** Keeps listing during a long visit. Otherwise a file could come and go unnoticed while the log is full. */
-  async #visit(file: TrackedFile, cause: Cause): Promise<boolean> {
+  async #whileListing(visit: () => Promise<boolean>): Promise<boolean> {
     let isVisiting = true
     let listing: Promise<void> | undefined
     const schedule = (): (() => void) =>
@@ -155,7 +161,7 @@ export class Scanner {
       }, this.#pollMs)
     let cancel = schedule()
     try {
-      return await this.#visitor.visit(file, cause)
+      return await visit()
     } finally {
       isVisiting = false
       cancel()

@@ -4,12 +4,14 @@ import type { Clock } from '../util/clock.js'
 import { batchLimit, readBatches } from './batches.js'
 import { type Content, contentOf } from './content.js'
 import { type Doubt, noRoom, unreadable, unterminated } from './doubts.js'
-import { type Fingerprint, headOf, isSameFile, marksOf, mayBeSameFile, type Progress } from './fingerprint.js'
+import { continues, type Fingerprint, headOf, isSameFile, marksOf, mayBeSameFile, type Progress } from './fingerprint.js'
+import { HeldFiles } from './held.js'
 import { continuesOwn, identify, isRotatedCopy, PROOF_BYTES, type Subject } from './identity.js'
 import type { Inventory, Notify, TrackedFile } from './inventory.js'
 import { namesWithoutDate, placeOf, withoutRotationSuffix } from './names.js'
 import { FileChanged, HEAD_BYTES, OpenFile, UnreadableFile } from './open-file.js'
 import type { Position, Positions } from './positions.js'
+import type { Handle } from './system.js'
 import type { FollowFilesOptions } from './types.js'
 
 /**
@@ -31,6 +33,7 @@ export interface Context {
 
 export class Visitor {
   readonly counts = { entries: 0, invalidLines: 0, skippedFiles: 0 }
+  readonly held: HeldFiles
   readonly #context: Context
   readonly #inventory: Inventory
   /** What was appended since the last wait for a commit. */
@@ -39,6 +42,7 @@ export class Visitor {
   constructor(context: Context, inventory: Inventory) {
     this.#context = context
     this.#inventory = inventory
+    this.held = new HeldFiles(inventory)
   }
 
   /** Returns false if the folder must be listed again first. */
@@ -66,6 +70,29 @@ export class Visitor {
     }
     inventory.conclude(file, found, doubt)
     return true
+  }
+
+  /** Stores the new lines of a file that has left the folder. Returns false once it has settled, or another file continues it. */
+  async finish(file: TrackedFile, handle: Handle): Promise<boolean> {
+    const { options, signal } = this.#context
+    const inventory = this.#inventory
+    const { position, path } = file
+    if (position?.producerId === undefined || position.holder !== undefined) return false
+
+    return OpenFile.borrow(handle, signal, async open => {
+      if (!inventory.isInodeOf(file, open.stats) || !mayBeSameFile(inventory.inodeOf(file), position)) return false
+      const content = await contentOf(open, file.overheadBytes)
+      if (!(await continues(content, position))) return false
+      inventory.observe(file, open.stats)
+      const isSettled = inventory.isSettled(file)
+      const keepsRest = options.unterminated === 'keep' && isSettled
+      if (content.size > position.offset) await open.sync()
+      await this.#store(path, { ...position, path, content, isSettled, keepsRest, active: undefined }, position)
+      return !isSettled
+    }).catch(error => {
+      if (error instanceof UnreadableFile) return false
+      throw error
+    })
   }
 
   async #read(file: TrackedFile, open: OpenFile, isSettled: boolean, cause: Cause): Promise<Doubt | undefined> {
@@ -106,7 +133,10 @@ export class Visitor {
     }
 
     this.#logTakeover(file.path, subject, position, wasMissing)
-    if (content.size > position.offset) await open.sync()
+    if (content.size > position.offset) {
+      if (!options.once && !isSettled && !content.gzipHash) await this.held.hold(file)
+      await open.sync()
+    }
     await this.#store(file.path, subject, position)
     return content.size > position.offset ? unterminated(content.size - position.offset) : undefined
   }
