@@ -7,7 +7,8 @@ import { nextTurn, TIME_SLICE_MS } from '../util/timers.js'
 import { type Block, readBlocks } from './blocks.js'
 import type { Content } from './content.js'
 import type { Progress } from './fingerprint.js'
-import { type EncodedEntry, LineConverter, locatedError } from './lines.js'
+import { type EncodedEntry, LineConverter, locatedError, splitRecords } from './lines.js'
+import { readRecords } from './records.js'
 import type { FollowFilesOptions } from './types.js'
 
 /** Stands for the framing of an entry. */
@@ -23,29 +24,30 @@ export interface Batch extends Progress {
   readonly zerosAt: number | undefined
 }
 
-export interface Reading extends Pick<FollowFilesOptions, 'parse' | 'onInvalid'> {
+export interface Reading extends Pick<FollowFilesOptions, 'parse' | 'onInvalid' | 'recordStart'> {
   readonly log: Log<unknown, unknown>
   readonly clock: Clock
   readonly path: string
   /** Whether a last line without a newline counts. */
   readonly keepsRest: boolean
+  readonly isSettled: boolean
 }
 
 /** Yields the lines after `from`. Without `onInvalid`, it yields those before an invalid line, and then throws. */
 export async function* readBatches(content: Content, from: Progress, reading: Reading): AsyncGenerator<Batch> {
-  const { log, clock, path, onInvalid } = reading
+  const { log, clock, path, onInvalid, recordStart } = reading
   const converter = new LineConverter(log, reading.parse, path, from.offset === 0)
   const batch = new OpenBatch(from.offset)
   const maxBytes = batchLimit(log.sizeLimits)
 
-  for await (const block of readBlocks(content, from)) {
-    const { start, bytes } = block
+  for await (const block of recordStart ? readRecords(content, from, recordStart, reading) : readBlocks(content, from)) {
+    const { start, bytes, bounds } = block
     batch.zerosAt ??= block.zerosAt
     const takesRest = reading.keepsRest && start + bytes.length === content.size && bytes.at(-1) !== 0x0a
-    const offsetOf = lineOffsets(block, batch.start)
+    const offsetOf = bounds ? (number: number) => bounds[number]! : lineOffsets(block, batch.start)
     let sliceEnd = clock.monotonic() + TIME_SLICE_MS
 
-    for (const { number, value } of converter.split(bytes, takesRest)) {
+    for (const { number, value } of bounds ? splitRecords(bytes, bounds) : converter.split(bytes, takesRest)) {
       if (number === 0 && block.hasLateNewline) continue
       // A slow callback must neither block the event loop for a whole block, nor delay an abort.
       if ((typeof value === 'string' || 'error' in value) && clock.monotonic() > sliceEnd) {

@@ -29,7 +29,7 @@ export function noRoom(otherNames: readonly string[]): Doubt {
 }
 
 export function unterminated(bytes: number): Doubt {
-  return { reason: 'unterminated', detail: `Its last ${bytes} bytes have no newline` }
+  return { reason: 'unterminated', detail: `Its last ${bytes} bytes have no newline, or are a record that may still grow` }
 }
 
 export function copyOf(position: Position): Doubt {

@@ -1,4 +1,5 @@
 /* Turns lines into entries, by the route of `input: 'lines'` or through `parse`. */
+import { isUtf8 } from 'node:buffer'
 import { encodeData, lineInputOf } from '../codec/encodings/encoding.js'
 import { repeatsName } from '../codec/encodings/repeated-name.js'
 import type { Log } from '../core/backend.js'
@@ -11,6 +12,7 @@ import { lineConversion, toEntry } from '../streams/input.js'
 import { LineSplitter } from '../streams/line-splitter.js'
 import { recordError } from '../streams/record-error.js'
 import { assertBatchFits } from '../streams/unstorable.js'
+import { withoutNewline } from './records.js'
 import type { FollowFilesOptions } from './types.js'
 
 const MAX_LINE_BYTES = 16 << 20
@@ -105,6 +107,16 @@ export class LineConverter {
     assertBatchFits([entry], LONGEST_PRODUCER_ID, this.#log.sizeLimits)
     return entry
   }
+}
+
+/** See `Block.bounds`. */
+export function splitRecords(block: Buffer, bounds: readonly number[]): Line[] {
+  return bounds.slice(0, -1).map((start, number) => {
+    const bytes = block.subarray(start - bounds[0]!, bounds[number + 1]! - bounds[0]!)
+    if (!isUtf8(bytes)) return { number, value: { error: new WalError('WAL_INVALID_ENTRY', 'It is not UTF-8'), bytes } }
+    const text = withoutNewline(bytes.toString())
+    return { number, value: start === 0 ? text.replace(/^\ufeff/, '') : text }
+  })
 }
 
 /** The splitter's errors count lines from where this visit began, and name an option that followFiles() lacks. */

@@ -26,6 +26,11 @@ export interface FollowFilesOptions<In = unknown> {
    * `offset` counts decompressed bytes. If it throws, the call rejects. Default: the call rejects at an invalid line.
    */
   onInvalid?: ((error: WalError, line: Buffer, where: { path: string; offset: number }) => void) | undefined
+  /**
+   * Joins each line that does not match to the one before, and passes the whole record to `parse`, which is then required.
+   * A file's last record waits until the file has settled. If the writer continues it later, the rest becomes another record.
+   */
+  recordStart?: RegExp | undefined
   /** With `'keep'`, a last line without a newline is stored once its file has settled. Default: `'wait'`. */
   unterminated?: 'wait' | 'keep' | undefined
   /** With `'store'`, a file that looks like an edited one is stored from its start. Default: `'refuse'`. */

@@ -180,8 +180,8 @@ export class Visitor {
 
   async #store(path: string, subject: Subject, position: Position): Promise<void> {
     const { log, clock, positions, notify, options } = this.#context
-    const { content, keepsRest } = subject
-    const reading = { log, clock, path, keepsRest, parse: options.parse, onInvalid: options.onInvalid }
+    const { content, keepsRest, isSettled } = subject
+    const reading = { ...options, log, clock, path, keepsRest, isSettled }
     const warnOfZeros = (offset: number) => notify('warn', { path, offset }, 'a file has a run of zero bytes')
 
     for await (const batch of readBatches(content, position, reading)) {
