@@ -71,7 +71,12 @@ async function products(wal) {
 async function queryView(wal) {
   const { readModel } = await load('index')
   const { database, add, query } = await openTables('view.db', 'NORMAL')
-  await readModel(wal, { database, keyPrefix: 'product-', apply: ({ data }) => add(data) }).catchUp()
+  await readModel(wal, 'orders', {
+    database,
+    tables: ['orders', 'sold'],
+    keyPrefix: 'product-',
+    apply: ({ data }) => add(data),
+  }).catchUp()
   return query()
 }
 

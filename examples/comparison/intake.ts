@@ -15,7 +15,11 @@ const wal = await openWal('data/orders', { encoding: json<Order>(), retention })
 const database = new DatabaseSync('data/totals.db', { timeout: 10_000 })
 database.exec('PRAGMA journal_mode = WAL; CREATE TABLE IF NOT EXISTS totals (item TEXT PRIMARY KEY, sum REAL)')
 const add = database.prepare('INSERT INTO totals VALUES (?, ?) ON CONFLICT DO UPDATE SET sum = sum + excluded.sum')
-const totals = readModel(wal, { database, apply: ({ data }) => add.run(data.item, data.quantity) })
+const totals = readModel(wal, 'totals', {
+  database,
+  tables: ['totals'],
+  apply: ({ data }) => add.run(data.item, data.quantity),
+})
 
 async function store(request: IncomingMessage): Promise<number> {
   const key = String(request.headers['idempotency-key'] ?? '')
@@ -40,4 +44,4 @@ createServer(async (request, response) => {
     return response.writeHead(503).end()
   }
 }).listen(Number(process.argv[2] ?? 8080), '127.0.0.1')
-await totals.run('totals')
+await totals.run()

@@ -11,8 +11,9 @@ database.exec('PRAGMA journal_mode = WAL; CREATE TABLE IF NOT EXISTS balances (a
 const add = database.prepare(
   'INSERT INTO balances VALUES (?, ?) ON CONFLICT DO UPDATE SET cents = cents + excluded.cents',
 )
-const balances = readModel(wal, {
+const balances = readModel(wal, 'balances', {
   database,
+  tables: ['balances'],
   keyPrefix: 'account/',
   apply: ({ key, data }) => add.run(key!.slice('account/'.length), data.cents),
 })

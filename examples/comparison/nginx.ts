@@ -27,5 +27,9 @@ await Promise.all([
     parse: (line, path) => ({ data: { site: basename(path).split('.access.log')[0]!, line } }),
     onInvalid: error => console.warn('skipped a line: %j', error.message),
   }),
-  readModel(wal, { database, apply: ({ data }) => count.run(data.site, statusOf(data.line)) }).run('hits'),
+  readModel(wal, 'hits', {
+    database,
+    tables: ['hits'],
+    apply: ({ data }) => count.run(data.site, statusOf(data.line)),
+  }).run(),
 ])

@@ -5,13 +5,18 @@ import type { ProjectOptions } from './project-options.js'
 export interface ReadModelOptions<T> {
   /**
    * An open database of a synchronous driver, such as `node:sqlite` or better-sqlite3.
-   * It holds one read model, whose position is in the table `walrus_position`.
+   * It can hold several read models. Each has a row in the table `walrus_position`.
    * If several processes open the file, give each a busy timeout.
    */
   database: {
     exec(sql: string): unknown
     prepare(sql: string): { get(...values: string[]): unknown; run(...values: string[]): unknown }
   }
+  /**
+   * Every table that `apply` writes. They must exist, and be empty when the name is first used. From then on, they belong
+   * to that name. `apply` must not read the tables of another read model, which can be at any position.
+   */
+  tables: readonly string[]
   /**
    * Updates the database for one entry. Must be synchronous. It runs in a transaction, and runs again if that is rolled
    * back, so it should change nothing else. Without `onDelete`, it also receives the entries of `deleteKey()`.
@@ -23,10 +28,10 @@ export interface ReadModelOptions<T> {
    * Without it, the first deletion logs a warning.
    */
   onDelete?: ((key: string) => void) | undefined
-  /** Applies only the entries whose key starts with this text. A database keeps the prefix that it was built with. */
+  /** Applies only the entries whose key starts with this text. A name keeps the prefix that it was built with. */
   keyPrefix?: string
   /**
-   * With `'start'`, an empty database is built from the first entry that the log still has. By default, it is refused
+   * With `'start'`, a new read model is built from the first entry that the log still has. By default, it is refused
    * unless the log's `firstIndex` is 1, because the tables could silently lack earlier entries. Remove the option after
    * the first build. Otherwise, a database that is lost is built again from the entries that are left.
    */

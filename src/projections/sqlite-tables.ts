@@ -7,7 +7,9 @@ import { types } from '../util/builtins.js'
 import { systemClock } from '../util/clock.js'
 import { discardIfPromise } from '../util/promises.js'
 import { TIME_SLICE_MS } from '../util/timers.js'
+import { PositionRow } from './position-row.js'
 import type { ReadModelOptions } from './read-model-options.js'
+import { inTransaction } from './sqlite-driver.js'
 
 /** What has been read, and not applied yet. */
 export interface Backlog<T> {
@@ -16,39 +18,29 @@ export interface Backlog<T> {
   readonly batchEnds: number[]
 }
 
-/** The database of a read model. All of its SQL is here, for both `catchUp()` and `run()`. */
+/** The tables of a read model, for both `catchUp()` and `run()`. */
 export class SqliteTables<T> {
   readonly #options: ReadModelOptions<T>
   readonly #onDeleteRule: OnDeleteRule
-  readonly #select: { get(): unknown }
-  readonly #replace: { run(...values: string[]): unknown }
+  readonly #row: PositionRow
   /** Set from a failed sync until the commits before it have been written again. */
   #mayHaveLostPages = false
 
-  constructor(internals: WalInternals, options: ReadModelOptions<T>) {
+  constructor(internals: WalInternals, name: string, options: ReadModelOptions<T>) {
     this.#options = options
     const problem =
       'A read model may keep the rows of a deleted key. Pass onDelete(key) to readModel(), and delete them there'
     this.#onDeleteRule = new OnDeleteRule(internals, options, problem)
 
-    const { database } = options
-    const columns = 'id INTEGER PRIMARY KEY, position TEXT NOT NULL, prefix TEXT NOT NULL'
-    fromDriver(database.exec(`CREATE TABLE IF NOT EXISTS walrus_position (${columns})`))
+    this.#row = new PositionRow(name, options)
     // Otherwise SQLite only marks the space of a deleted row as free.
-    if (options.onDelete !== undefined) database.exec('PRAGMA secure_delete = ON')
-    this.#select = fromDriver(database.prepare('SELECT position, prefix FROM walrus_position'))
-    this.#replace = database.prepare('REPLACE INTO walrus_position VALUES (1, ?, ?)')
+    if (options.onDelete !== undefined) options.database.exec('PRAGMA secure_delete = ON')
   }
 
   /** False if the driver does not tell. The two names are node:sqlite's and better-sqlite3's. */
   get isClosed(): boolean {
     const { isOpen, open } = this.#options.database as { isOpen?: boolean; open?: unknown }
     return (isOpen ?? open) === false
-  }
-
-  /** Equal for all connections to one database: its file, or the connection itself if it has no file. */
-  identity(): unknown {
-    return this.#pragma('database_list').file || this.#options.database
   }
 
   /** Async functions are not even called, because whatever follows the first await would write after the rollback. */
@@ -77,14 +69,7 @@ export class SqliteTables<T> {
   }
 
   position(): string | undefined {
-    const row = fromDriver(this.#select.get()) as { position: string; prefix: string } | undefined
-    const { keyPrefix = '' } = this.#options
-    if (!row || row.prefix === keyPrefix) return row?.position
-    // A driver with callbacks returns its statement.
-    if (row.prefix === undefined) throw unsupportedDriver()
-
-    const message = `The database holds a read model with the keyPrefix '${row.prefix}', not '${keyPrefix}'. Give each read model its own database file.`
-    throw new WalError('WAL_MISMATCH', message)
+    return this.#row.read()
   }
 
   /**
@@ -95,10 +80,10 @@ export class SqliteTables<T> {
     // A race that is already lost need not wait for the write lock.
     if (this.position() !== expected) return undefined
 
-    return this.#inTransaction(() => {
+    return inTransaction(this.#options.database, () => {
       if (this.position() !== expected) return undefined
       const position = positionAt(applyBatches(backlog, entry => this.#apply(entry)))
-      this.#store(position)
+      this.#row.write(position)
       return position
     })
   }
@@ -117,12 +102,13 @@ export class SqliteTables<T> {
       if (this.#mayHaveLostPages && this.#pragma('wal_checkpoint(TRUNCATE)').busy)
         throw new Error("after a failed sync, SQLite's write-ahead log must be emptied, but a query is open")
 
-      this.#inTransaction(() => {
+      inTransaction(database, () => {
         this.#mayHaveLostPages = true
         const position = this.position()
+        if (position === undefined) return
         // SQLite can skip a write that changes nothing, and then syncs nothing.
-        database.exec('DELETE FROM walrus_position')
-        if (position !== undefined) this.#store(position)
+        this.#row.write('')
+        this.#row.write(position)
       })
       this.#mayHaveLostPages = false
     } finally {
@@ -141,27 +127,6 @@ export class SqliteTables<T> {
   /** The statement is not kept, because SQLite answers some pragmas when it prepares them. */
   #pragma(text: string): Partial<Record<'synchronous' | 'journal_mode' | 'file' | 'busy', unknown>> {
     return this.#options.database.prepare(`PRAGMA ${text}`).get() as object
-  }
-
-  #store(position: string): void {
-    fromDriver(this.#replace.run(position, this.#options.keyPrefix ?? ''))
-  }
-
-  #inTransaction<Result>(work: () => Result): Result {
-    const { database } = this.#options
-    database.exec('BEGIN IMMEDIATE')
-    try {
-      const result = work()
-      database.exec('COMMIT')
-      return result
-    } catch (error) {
-      try {
-        database.exec('ROLLBACK')
-      } catch {
-        // After some errors, SQLite has already rolled back.
-      }
-      throw error
-    }
   }
 
   #apply(entry: Entry<T>): void {
@@ -207,7 +172,7 @@ function callInTransaction<T>(
 
   if (discardIfPromise(result))
     throw wrongType(
-      `${name}() must be synchronous, but returned a promise or a query that has not run, at ${nameOf(entry)}. The transaction was rolled back. With Drizzle, end each query with .run(). If a promise has written to the database since, the tables are wrong. Before you replace the file, see walrus-wal/docs/guides/projections.md#rebuilding-a-view`,
+      `${name}() must be synchronous, but returned a promise or a query that has not run, at ${nameOf(entry)}. The transaction was rolled back. With Drizzle, end each query with .run(). If a promise has written to the database since, the tables are wrong. Before you replace them, see walrus-wal/docs/guides/projections.md#rebuilding-a-view`,
     )
 
   // SQLite rolls back by itself after some errors, such as a full disk. If the callback has caught one, the remaining entries and
@@ -221,16 +186,4 @@ function callInTransaction<T>(
 
 function nameOf({ index, key }: Entry<unknown>): string {
   return key === undefined ? `entry ${index}` : `entry ${index} of key ${show(key)}`
-}
-
-/** Returns the result of a call to the driver, unless it is a promise. */
-function fromDriver<Result>(result: Result): Result {
-  if (discardIfPromise(result)) throw unsupportedDriver()
-  return result
-}
-
-function unsupportedDriver(): TypeError {
-  return wrongType(
-    'readModel() does not support an asynchronous driver. Use a synchronous one that returns rows as objects, such as node:sqlite or better-sqlite3',
-  )
 }

@@ -3,7 +3,7 @@ import { nextTurn } from '../util/timers.js'
 import type { SqliteTables } from './sqlite-tables.js'
 import type { View } from './view.js'
 
-/** A callback that is not synchronous, another `keyPrefix`, and a closed database. */
+/** A callback that is not synchronous, a read model that was retired, and a closed database. */
 const FATAL_CODES: readonly unknown[] = ['ERR_INVALID_ARG_TYPE', 'WAL_MISMATCH', 'WAL_CLOSED']
 
 /**

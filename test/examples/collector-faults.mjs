@@ -28,8 +28,8 @@ export async function openWal(directory, options) {
 }
 
 /** READ_MODEL_FROM stands for the option that a restore procedure tells the user to add. */
-export function readModel(wal, options) {
-  return walrus.readModel(wal, { ...options, from: process.env.READ_MODEL_FROM })
+export function readModel(wal, name, options) {
+  return walrus.readModel(wal, name, { ...options, from: process.env.READ_MODEL_FROM })
 }
 
 export function observe(wal, options) {

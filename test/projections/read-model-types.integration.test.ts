@@ -14,13 +14,13 @@ const PROGRAM = `
   import { json, openWal, readModel } from 'walrus-wal'
 
   const wal = await openWal('log', { encoding: json() })
-  readModel(wal, { database: new DatabaseSync('view.db'), apply() {} })
-  readModel(wal, { database: new BetterSqlite3('view.db'), apply() {} })
-  readModel(wal, { database: new Bun('view.db'), apply() {} })
-  readModel(wal, { database: new Libsql('view.db'), apply() {} })
-  readModel(wal, { database: new Turso('view.db'), apply() {} })
+  readModel(wal, 'view', { database: new DatabaseSync('view.db'), tables: ['rows'], apply() {} })
+  readModel(wal, 'view', { database: new BetterSqlite3('view.db'), tables: ['rows'], apply() {} })
+  readModel(wal, 'view', { database: new Bun('view.db'), tables: ['rows'], apply() {} })
+  readModel(wal, 'view', { database: new Libsql('view.db'), tables: ['rows'], apply() {} })
+  readModel(wal, 'view', { database: new Turso('view.db'), tables: ['rows'], apply() {} })
   // @ts-expect-error Shows that the package's types were found.
-  readModel(wal, { database: {}, apply() {} })`
+  readModel(wal, 'view', { database: {}, tables: ['rows'], apply() {} })`
 
 it('compiles a call of readModel() with each driver that the guide names', async () => {
   assertBuildIsFresh()

@@ -15,7 +15,12 @@ const add = database.prepare('INSERT INTO sums VALUES (?, ?) ON CONFLICT DO UPDA
 const select = database.prepare('SELECT n FROM sums WHERE key = ?')
 
 const wal = await shareWal(join(directory, 'log'), { encoding: json(), timeoutMs: 60_000 })
-const { catchUp } = readModel(wal, { database, keyPrefix: 'k', apply: entry => add.run(entry.key, entry.data) })
+const { catchUp } = readModel(wal, 'sums', {
+  database,
+  tables: ['sums'],
+  keyPrefix: 'k',
+  apply: entry => add.run(entry.key, entry.data),
+})
 
 for (let round = 1; ; round++) {
   const appended = await wal.appendBatch([1], { key }).catch(error => assert.equal(error.code, 'WAL_OUTCOME_UNKNOWN'))

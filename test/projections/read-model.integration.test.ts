@@ -46,8 +46,9 @@ it.each(Object.entries(DRIVERS))('erases rows in compact(), or reports a reader,
   })
   database.exec('PRAGMA journal_mode = WAL; PRAGMA busy_timeout = 0; CREATE TABLE emails (person, email)')
   await using wal = await openMemoryWal({ encoding: json<string>() })
-  const model = readModel(wal, {
+  const model = readModel(wal, 'view', {
     database,
+    tables: ['emails'],
     apply: ({ key, data }) => database.prepare('INSERT INTO emails VALUES (?, ?)').run(key!, data),
     onDelete: key => database.prepare('DELETE FROM emails WHERE person = ?').run(key),
   })
@@ -77,9 +78,15 @@ it('runs no query of Drizzle that lacks run()', async () => {
   await using wal = await openMemoryWal({ encoding: json<number>() })
   await wal.append(100)
   for (const apply of [insert, async (entry: { data: number }) => insert(entry)])
-    await expect(readModel(wal, { database, apply }).catchUp()).rejects.toThrow(/must be synchronous/)
+    await expect(readModel(wal, 'view', { database, tables: ['payments'], apply }).catchUp()).rejects.toThrow(
+      /must be synchronous/,
+    )
 
-  await readModel(wal, { database, apply: entry => db.transaction(() => insert(entry).run()) }).catchUp()
+  await readModel(wal, 'view', {
+    database,
+    tables: ['payments'],
+    apply: entry => db.transaction(() => insert(entry).run()),
+  }).catchUp()
   expect(db.select().from(payments).all()).toEqual([{ cents: 100 }])
 })
 

@@ -73,34 +73,28 @@ export function runSuite(connect: (path: string) => Database): void {
     const wal = await open()
     const { run, current, stored, readPosition } = sumsIn(openDatabase(), wal)
     expect(readPosition()).toBeNull()
-    const running = run('sums')
+    const running = run()
     for (let i = 1; i <= 10; i++) {
       await fill(wal, 2, i === 10 ? 'other' : 'k')
       if (i % 2) expect(await current()).toBe(2 * i)
     }
     await wal.waitForProcessed('sums', 20)
     expect([stored(), readPosition()]).toEqual([18, await wal.entryId(20)])
-    await walError(run('sums'), 'WAL_CONSUMER_ACTIVE')
+    await walError(run(), 'WAL_CONSUMER_ACTIVE')
     await Promise.all([wal.close(), running])
   })
 
-  it('refuses a second read model on a database for as long as the first one runs', async () => {
+  it('runs two read models on one connection, and stops the one whose row is deleted', async () => {
     const wal = await open()
     const database = openDatabase()
-    const [first, second] = [sumsIn(database, wal), sumsIn(database, wal)]
-    const stop = new AbortController()
-    const running = first.run('first', { signal: stop.signal })
-    const elsewhere = sumsIn(openDatabase('', 'other.db'), wal).run('elsewhere')
-    await walError(first.run('first'), 'WAL_CONSUMER_ACTIVE')
-    await walError(second.run('second'), 'WAL_MISMATCH')
-
-    stop.abort()
-    await running
-    const renamed = second.run('second')
-    await fill(wal, 3)
-    await wal.waitForProcessed('second', 3)
-    expect(second.stored()).toBe(3)
-    await Promise.all([wal.close(), elsewhere, renamed])
+    const [first, second] = [sumsIn(database, wal), sumsIn(database, wal, { name: 'second' })]
+    const [retired, running] = [walError(first.run(), 'WAL_MISMATCH'), second.run()]
+    await fill(wal, 3).then(() => wal.waitForProcessed('sums', 3))
+    database.exec("DELETE FROM walrus_position WHERE name = 'sums'")
+    await fill(wal, 2).then(() => wal.waitForProcessed('second', 5))
+    await retired
+    expect([first.stored(), second.stored()]).toEqual([3, 5])
+    await Promise.all([wal.close(), running])
   })
 
   it.each(['run', 'catchUp'])('lets retention delete only what survives power loss, after %s()', async first => {
@@ -109,7 +103,7 @@ export function runSuite(connect: (path: string) => Database): void {
     const model = sumsIn(database, wal)
     for (let i = 0; i < 3; i++) await fill(wal, 10).then(() => wal.rotate())
     if (first === 'catchUp') await model.catchUp()
-    const running = model.run('sums')
+    const running = model.run()
     await until(() => wal.firstIndex === 31)
     await fill(wal, 5)
     await model.catchUp()
@@ -125,7 +119,7 @@ export function runSuite(connect: (path: string) => Database): void {
     await fill(wal, 10).then(() => wal.rotate())
     await model.catchUp()
     database.exec('BEGIN') // SQLite cannot sync during a transaction of the application.
-    const running = model.run('sums')
+    const running = model.run()
     const paused = once(wal, 'pause')
     const importing = pipeline(Array(3000).fill(1), wal.writable({ key: 'k'.repeat(200) }))
     await paused
@@ -142,7 +136,7 @@ export function runSuite(connect: (path: string) => Database): void {
     const key = 'k'.repeat(200)
     await pipeline(Array(1000).fill(1), wal.writable({ key }))
     const stopping = new AbortController()
-    const firstRun = sumsIn(openDatabase(), wal).run('sums', { signal: stopping.signal })
+    const firstRun = sumsIn(openDatabase(), wal).run({ signal: stopping.signal })
     await wal.waitForProcessed('sums', 1000)
     stopping.abort()
     await firstRun
@@ -154,7 +148,7 @@ export function runSuite(connect: (path: string) => Database): void {
       restored.exec(sql)
     }
     const model = sumsIn({ exec, prepare: (sql: string) => restored.prepare(sql), close() {} }, wal)
-    const running = model.run('sums')
+    const running = model.run()
     await until(() => model.readPosition() !== null)
     const paused = once(wal, 'pause')
     const importing = pipeline(Array(3000).fill(1), wal.writable({ key }))
@@ -173,7 +167,7 @@ export function runSuite(connect: (path: string) => Database): void {
     const database = openDatabase()
     const { run, stored } = sumsIn(database, wal)
     database.exec('BEGIN')
-    const running = run('sums')
+    const running = run()
     await until(() => wal.consumers()[0]?.state === 'retrying')
     database.exec('COMMIT')
     await wal.waitForProcessed('sums', 2)
@@ -184,7 +178,7 @@ export function runSuite(connect: (path: string) => Database): void {
   it('syncs for each stored checkpoint, and not for each commit', async () => {
     const wal = await open({ clock: new ManualClock() })
     const { database, syncedSizes } = withPowerLoss()
-    const running = sumsIn(database, wal).run('sums')
+    const running = sumsIn(database, wal).run()
     for (let i = 1; i <= 20; i++) await fill(wal, 1).then(() => wal.waitForProcessed('sums', i))
     expect(syncedSizes).toHaveLength(0)
     await Promise.all([wal.close(), running])
@@ -195,7 +189,7 @@ export function runSuite(connect: (path: string) => Database): void {
     const wal = await open({ retention: { maxBytes: 512 << 10, holdForConsumers: ['sums'] } })
     let bad = 701
     const { run, stored } = sumsIn(openDatabase(), wal, { afterApply: index => index === bad && expect.fail('bad') })
-    const running = run('sums', { stallTimeoutMs: 1 })
+    const running = run({ stallTimeoutMs: 1 })
     const paused = once(wal, 'pause')
     const importing = pipeline(Array(4000).fill(1), wal.writable({ key: 'k'.repeat(200) }))
     await paused
@@ -217,7 +211,7 @@ export function runSuite(connect: (path: string) => Database): void {
     onTestFinished(() => monotonic.mockRestore())
     const seen = new Set<number>()
     const { run, stored } = sumsIn(openDatabase(), wal, { afterApply: () => (now += 10) })
-    const running = run('sums')
+    const running = run()
     await until(() => seen.add(stored()).has(30))
     expect([...seen]).toEqual([0, 6, 12, 18, 24, 30])
     await Promise.all([wal.close(), running])
@@ -230,7 +224,7 @@ export function runSuite(connect: (path: string) => Database): void {
       const wal = await open({ clock: new ManualClock() }, fs)
       const database = openDatabase()
       const stopping = new AbortController()
-      const running = walError(sumsIn(database, wal).run('sums', { signal: stopping.signal }), 'WAL_CLOSED')
+      const running = walError(sumsIn(database, wal).run({ signal: stopping.signal }), 'WAL_CLOSED')
       await fill(wal, 2).then(() => wal.waitForProcessed('sums', 2))
       database.close()
 
@@ -250,7 +244,7 @@ export function runSuite(connect: (path: string) => Database): void {
     const wal = await open()
     const database = openDatabase()
     const stopping = new AbortController()
-    const running = sumsIn(database, wal).run('sums', { signal: stopping.signal })
+    const running = sumsIn(database, wal).run({ signal: stopping.signal })
     await fill(wal, 2).then(() => wal.waitForProcessed('sums', 2))
     stopping.abort()
     await running
@@ -264,12 +258,11 @@ export function runSuite(connect: (path: string) => Database): void {
     await fill(wal, 1)
     const database = openDatabase()
     for (const options of [{ afterApply: async () => {} }, { apply: async () => {} }])
-      await expect(sumsIn(database, wal, options).run('sums')).rejects.toThrow(/must be synchronous/)
+      await expect(sumsIn(database, wal, options).run()).rejects.toThrow(/must be synchronous/)
     expect(await sumsIn(database, wal).current()).toBe(1)
-    await walError(sumsIn(database, wal, { keyPrefix: 'other' }).run('sums'), 'WAL_MISMATCH')
 
     await wal.truncateAfter(0)
-    expect((await walError(sumsIn(database, wal).run('sums'), 'WAL_TRUNCATED')).message).toMatch(/new database file/)
+    expect((await walError(sumsIn(database, wal).run(), 'WAL_TRUNCATED')).message).toMatch(/new tables/)
   })
 
   it.each(['synchronous = OFF', 'journal_mode = OFF', 'journal_mode = MEMORY'])('refuses %s', async pragma => {
@@ -277,30 +270,29 @@ export function runSuite(connect: (path: string) => Database): void {
     const database = openDatabase(`PRAGMA ${pragma}`)
     // Some drivers ignore this mode, because they open SQLite in its defensive mode.
     if (pragma.endsWith('mode = OFF') && ask(database, 'PRAGMA journal_mode') !== 'off') return
-    const { message } = await walError(sumsIn(database, wal).run('sums'), 'WAL_INVALID_OPTION')
+    const { message } = await walError(sumsIn(database, wal).run(), 'WAL_INVALID_OPTION')
     expect([message, wal.consumers()]).toEqual([expect.stringContaining(pragma), []])
   })
 
-  it('refuses an invalid name and an unknown option', async () => {
+  it('refuses an unknown option', async () => {
     const { run } = sumsIn(openDatabase(), await open())
-    await expect(run('a/b')).rejects.toThrow(/'name' of run\(\)/)
-    await walError(run('sums', { onError: 'skip' } as never), 'WAL_INVALID_OPTION')
+    await walError(run({ onError: 'skip' } as never), 'WAL_INVALID_OPTION')
   })
 
   it('refuses a follower', async () => {
     const fileSystem = new SimulatedFileSystem()
     await open({}, fileSystem)
     await using follower = await followWal(directory, { fileSystem, encoding })
-    const { message } = await walError(sumsIn(openDatabase(), follower).run('sums'), 'WAL_UNSUPPORTED')
+    const { message } = await walError(sumsIn(openDatabase(), follower).run(), 'WAL_UNSUPPORTED')
     expect(message).toMatch(/On a follower, call catchUp\(\)/)
   })
 
   it.runIf(CAN_SHARE)('refuses a shared log, and runs in its onOwner', async () => {
     const database = openDatabase()
-    const onOwner = (owned: Wal<number>, signal: AbortSignal) => sumsIn(database, owned).run('sums', { signal })
+    const onOwner = (owned: Wal<number>, signal: AbortSignal) => sumsIn(database, owned).run({ signal })
     await using wal = await shareWal(join(root, 'log'), { encoding, onOwner })
     const model = sumsIn(database, wal)
-    expect((await walError(model.run('sums'), 'WAL_UNSUPPORTED')).message).toMatch(/in onOwner/)
+    expect((await walError(model.run(), 'WAL_UNSUPPORTED')).message).toMatch(/in onOwner/)
     await fill(wal, 3).then(() => wal.waitForProcessed('sums', 3))
     expect(model.stored()).toBe(3)
   })

@@ -1,4 +1,5 @@
 /* The rules for the application's callbacks: which must be synchronous, and in which async context they run. */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -24,6 +25,7 @@ import { shareWal } from '../../src/shared/index.js'
 import { openStateStore } from '../../src/state-store/index.js'
 import { appendTo, consume, observe } from '../../src/streams/rxjs/index.js'
 import { MemoryStorage, openMemoryWal, SimulatedFileSystem } from '../../src/testing/index.js'
+import { answerTo } from '../helpers/position-row.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { turns } from '../helpers/waiting.js'
 import { asyncContextTests } from './contract/async-context-suite.js'
@@ -68,7 +70,7 @@ const newSnapshots = (encoding?: Encoding<unknown>, fileSystem = new SimulatedFi
 /** The driver's answers do not matter here, and Node.js 20 has no SQLite. */
 const database = {
   exec: ignore,
-  prepare: (sql: string) => ({ get: () => (sql.startsWith('PRAGMA') ? {} : undefined), run: ignore }),
+  prepare: (sql: string) => ({ get: () => (sql.startsWith('PRAGMA') ? {} : answerTo(sql, null)), run: ignore }),
 }
 
 type Routes = Record<string, () => Promise<unknown>>
@@ -111,8 +113,10 @@ function decodes(encoding: Encoding<unknown>): Routes {
     'get()': async () => (await log()).get(1),
     'getSync()': async () => (await log()).getSync(1),
     'project()': async () => projection(await log(), {}),
-    'readModel()': async () => readModel(await log(), { database, apply: forbidden }).catchUp(),
-    'run() of a read model': async () => readModel(await log(), { database, apply: forbidden }).run('view'),
+    'readModel()': async () =>
+      readModel(await log(), 'view', { database, tables: ['rows'], apply: forbidden }).catchUp(),
+    'run() of a read model': async () =>
+      readModel(await log(), 'view', { database, tables: ['rows'], apply: forbidden }).run(),
     'aggregates()': async () => aggregates(await log(), { initial: () => 0, evolve: forbidden as never }).load('k'),
     'copyWal()': async () => copyWal(await log(), await emptyLog()),
     async 'load() of a snapshot'() {
@@ -190,14 +194,21 @@ const SYNCHRONOUS: Record<string, Routes> = {
   evolve: { 'aggregates()': async () => aggregates(await filledLog(), { ...counter, evolve: rejecting }).load('k') },
   decide: { 'update()': async () => aggregates(await filledLog(), counter).update('k', rejecting) },
   apply: {
-    'readModel()': async () => readModel(await filledLog(), { database, apply: rejecting }).catchUp(),
-    'run() of a read model': async () => readModel(await filledLog(), { database, apply: rejecting }).run('view'),
+    'readModel()': async () =>
+      readModel(await filledLog(), 'view', { database, tables: ['rows'], apply: rejecting }).catchUp(),
+    'run() of a read model': async () =>
+      readModel(await filledLog(), 'view', { database, tables: ['rows'], apply: rejecting }).run(),
   },
   onDelete: {
     'readModel()': async () =>
-      readModel(await withDeletion(), { database, apply: ignore, onDelete: rejecting }).catchUp(),
+      readModel(await withDeletion(), 'view', {
+        database,
+        tables: ['rows'],
+        apply: ignore,
+        onDelete: rejecting,
+      }).catchUp(),
     'run() of a read model': async () =>
-      readModel(await withDeletion(), { database, apply: ignore, onDelete: rejecting }).run('view'),
+      readModel(await withDeletion(), 'view', { database, tables: ['rows'], apply: ignore, onDelete: rejecting }).run(),
     'process() with onError': async () =>
       (await newStore()).process(await withDeletion(), 'c', ignore, { onDelete: rejecting, onError: forbidden }),
   },

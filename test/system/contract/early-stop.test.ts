@@ -103,6 +103,7 @@ function memoryView() {
 function memoryDatabase(defer: Context['defer']) {
   const database = new sqlite.Database()
   defer(() => database.close())
+  database.exec('CREATE TABLE rows (n)')
   return {
     exec: (sql: string) => database.exec(sql),
     prepare: (sql: string) => ({
@@ -216,8 +217,8 @@ const CALLS: Call<Wal<string>>[] = [
     needsWriter: true,
     ...RUN,
     prepare({ wal, signal, defer }) {
-      const model = readModel(wal, { database: memoryDatabase(defer), apply: ignore })
-      return () => model.run('c', { signal })
+      const model = readModel(wal, 'c', { database: memoryDatabase(defer), tables: ['rows'], apply: ignore })
+      return () => model.run({ signal })
     },
   },
   {

@@ -96,16 +96,16 @@ export class ReadModelService {
 
   async #open(): Promise<void> {
     const { fileSystem } = this.#disk
-    const { sync, deleteConsumed } = this.#plan
+    const { sync, deleteConsumed, keyPrefix } = this.#plan
     const retention = { ...(deleteConsumed ? { deleteConsumed } : { maxSegments: 2 }), holdForConsumers: ['view'] }
     this.#wal = await openWal('/log', { fileSystem, logger, encoding: json<number>(), sync, retention })
 
-    const [own, other] = [new SqliteConnection(this.#file), new SqliteConnection(this.#file)]
+    const [own, other] = [new SqliteConnection(this.#file, keyPrefix), new SqliteConnection(this.#file, keyPrefix)]
     this.#connections = [own, other]
     this.#catchUp = this.#model(other).catchUp
     // A run may reject only if it cannot sync the database as it stops, or because that is closed.
     this.#running = this.#model(own)
-      .run('view')
+      .run()
       .catch((error: WalError) => {
         const isExpected = own.isOpen
           ? this.#wal.status !== 'open' && this.#isInjected(error)
@@ -127,7 +127,7 @@ export class ReadModelService {
       rows.push({ index, batch })
       if (file.fault === 'badEntry' && index % 17 === 0) throw new Error('constraint failed')
     }
-    return readModel(wal, { database, apply, ...(keyPrefix !== undefined && { keyPrefix }) })
+    return readModel(wal, 'view', { database, tables: ['rows'], apply, ...(keyPrefix !== undefined && { keyPrefix }) })
   }
 
   #isInjected(error: unknown): boolean {

@@ -1,5 +1,7 @@
 // A stand-in for SQLite in WAL mode. Power loss can undo every commit since the last one that was synced.
+
 import { parsePosition } from '../../../../src/core/position.js'
+import { answerTo } from '../../../helpers/position-row.js'
 import type { Random } from '../random.js'
 import { clock } from '../time.js'
 
@@ -8,7 +10,7 @@ export const SQLITE_FAULTS = ['locked', 'commitFails', 'badEntry'] as const
 export type SqliteFault = (typeof SQLITE_FAULTS)[number]
 
 export interface Contents {
-  stored?: { position: string; prefix: string } | undefined
+  stored?: { position: string } | undefined
   rows: { index: number; batch: number }[]
 }
 
@@ -51,10 +53,12 @@ export class SqliteConnection {
   draft: Contents | undefined
   beganAt = 0
   readonly #file: SqliteFile
+  readonly #keyPrefix: string | undefined
   #synchronous = 1
   #hasWritten = false
 
-  constructor(file: SqliteFile) {
+  constructor(file: SqliteFile, keyPrefix: string | undefined) {
+    this.#keyPrefix = keyPrefix
     this.#file = file
   }
 
@@ -65,7 +69,6 @@ export class SqliteConnection {
     else if (sql.startsWith('BEGIN')) this.#begin()
     else if (sql === 'COMMIT') this.#commit()
     else if (sql === 'ROLLBACK') this.draft = undefined
-    else if (sql.startsWith('DELETE')) this.#store(undefined)
   }
 
   prepare(sql: string) {
@@ -73,9 +76,11 @@ export class SqliteConnection {
     return {
       get: () => {
         if (!this.isOpen) throw new Error('database is not open')
-        return sql.startsWith('PRAGMA') ? pragmas() : (this.draft ?? this.#file.committed).stored
+        return sql.startsWith('PRAGMA')
+          ? pragmas()
+          : answerTo(sql, (this.draft ?? this.#file.committed).stored?.position, this.#keyPrefix)
       },
-      run: (position: string, prefix: string) => this.#store({ position, prefix }),
+      run: (position: string) => this.#store({ position }),
     }
   }
 
