@@ -6,11 +6,20 @@ import type { View } from './view.js'
 /** A callback that is not synchronous, a read model that was retired, and a closed database. */
 const FATAL_CODES: readonly unknown[] = ['ERR_INVALID_ARG_TYPE', 'WAL_MISMATCH', 'WAL_CLOSED']
 
+const lastTurns = /* @__PURE__ */ new WeakMap<object, Promise<void>>()
+
+/** Gives each run of a log its own iteration of the event loop. Otherwise, ten of them would block it ten times as long. */
+function ownTurn(log: object): Promise<void> {
+  const turn = lastTurns.get(log)?.then(() => nextTurn()) ?? nextTurn()
+  lastTurns.set(log, turn)
+  return turn
+}
+
 /**
  * The tables of a read model, as the view of run(). Throws if they are not fit for it. To the run, a `catchUp()` is just
  * another instance, which is sometimes faster.
  */
-export function sqliteView<T>(tables: SqliteTables<T>, name: string): View<T> {
+export function sqliteView<T>(tables: SqliteTables<T>, name: string, log: object): View<T> {
   function ifOpen<Result>(work: () => Result): Result {
     if (!tables.isClosed) return work()
     const message = `The database of the read model '${name}' is not open. Nothing is lost: the next run() continues where the database is. Close the database only after run() has settled.`
@@ -27,7 +36,7 @@ export function sqliteView<T>(tables: SqliteTables<T>, name: string): View<T> {
 
     async apply(entries, { signal, entryId }, call) {
       // The run passes on entries that are in memory without a pause, so transactions would add up to one long block.
-      await nextTurn()
+      await ownTurn(log)
       signal.throwIfAborted()
 
       const { firstIndex, lastIndex, previousPosition } = entries

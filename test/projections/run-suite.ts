@@ -217,6 +217,18 @@ export function runSuite(connect: (path: string) => Database): void {
     await Promise.all([wal.close(), running])
   })
 
+  it('lets the event loop run between the transactions of several read models', async () => {
+    const wal = await open()
+    const database = openDatabase()
+    const models = ['a', 'b', 'c'].map(name => sumsIn(database, wal, { name }))
+    await fill(wal, 1)
+    const running = models.map(model => model.run())
+    const seen = new Set<number>()
+    await until(() => seen.add(models.filter(model => model.stored() === 1).length).has(3))
+    expect([...seen]).toEqual([0, 1, 2, 3])
+    await Promise.all([wal.close(), ...running])
+  })
+
   it.each(['an entry', 'an abort', 'the close of the log'])(
     'loses nothing if the database is closed before %s',
     async next => {
