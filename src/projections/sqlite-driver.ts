@@ -3,6 +3,11 @@ import { discardIfPromise } from '../util/promises.js'
 
 export function inTransaction<Result>(database: { exec(sql: string): unknown }, work: () => Result): Result {
   database.exec('BEGIN IMMEDIATE')
+  return finishTransaction(database, work)
+}
+
+/** Does the work of a transaction that has begun, and commits it or rolls it back. */
+export function finishTransaction<Result>(database: { exec(sql: string): unknown }, work: () => Result): Result {
   try {
     const result = work()
     database.exec('COMMIT')

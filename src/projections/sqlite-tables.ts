@@ -6,10 +6,10 @@ import { invalidOption, show, wrongType } from '../core/validate.js'
 import { types } from '../util/builtins.js'
 import { systemClock } from '../util/clock.js'
 import { discardIfPromise } from '../util/promises.js'
-import { TIME_SLICE_MS } from '../util/timers.js'
+import { sleep, TIME_SLICE_MS } from '../util/timers.js'
 import { PositionRow } from './position-row.js'
 import type { ReadModelOptions } from './read-model-options.js'
-import { inTransaction } from './sqlite-driver.js'
+import { finishTransaction } from './sqlite-driver.js'
 
 /** What has been read, and not applied yet. */
 export interface Backlog<T> {
@@ -18,6 +18,10 @@ export interface Backlog<T> {
   readonly batchEnds: number[]
 }
 
+type PragmaColumn = 'synchronous' | 'journal_mode' | 'file' | 'busy' | 'timeout'
+
+const MAX_LOCK_POLL_MS = 100
+
 /** The tables of a read model, for both `catchUp()` and `run()`. */
 export class SqliteTables<T> {
   readonly #options: ReadModelOptions<T>
@@ -25,6 +29,8 @@ export class SqliteTables<T> {
   readonly #row: PositionRow
   /** Set from a failed sync until the commits before it have been written again. */
   #mayHaveLostPages = false
+  /** The last error with which a transaction could not begin, because another connection had the write lock. */
+  #lockError: unknown
 
   constructor(internals: WalInternals, name: string, options: ReadModelOptions<T>) {
     this.#options = options
@@ -73,6 +79,22 @@ export class SqliteTables<T> {
   }
 
   /**
+   * Repeats `work`, which calls commit() or sync(), while another connection has the write lock, for up to the busy
+   * timeout. SQLite would wait on the event loop, and so stop the log too.
+   */
+  async whenUnlocked<Result>(work: () => Result): Promise<Result> {
+    const startedAt = systemClock.monotonic()
+    for (let delayMs = 1; ; delayMs = Math.min(2 * delayMs, MAX_LOCK_POLL_MS)) {
+      try {
+        return work()
+      } catch (error) {
+        if (error !== this.#lockError || systemClock.monotonic() - startedAt >= this.#busyTimeoutMs) throw error
+      }
+      await sleep(delayMs)
+    }
+  }
+
+  /**
    * Applies the first batches of the backlog in one transaction, removes them from it, and returns the new position.
    * Returns undefined, and changes nothing, if the stored position is no longer `expected`.
    */
@@ -80,7 +102,7 @@ export class SqliteTables<T> {
     // A race that is already lost need not wait for the write lock.
     if (this.position() !== expected) return undefined
 
-    return inTransaction(this.#options.database, () => {
+    return this.#inTransaction(() => {
       if (this.position() !== expected) return undefined
       const position = positionAt(applyBatches(backlog, entry => this.#apply(entry)))
       this.#row.write(position)
@@ -99,10 +121,10 @@ export class SqliteTables<T> {
     database.exec('PRAGMA synchronous = EXTRA')
     try {
       // Linux never writes the pages of a failed fsync again, and a hole in SQLite's log cuts off all later commits.
-      if (this.#mayHaveLostPages && this.#pragma('wal_checkpoint(TRUNCATE)').busy)
+      if (this.#mayHaveLostPages && this.#withoutWaiting(() => this.#pragma('wal_checkpoint(TRUNCATE)')).busy)
         throw new Error("after a failed sync, SQLite's write-ahead log must be emptied, but a query is open")
 
-      inTransaction(database, () => {
+      this.#inTransaction(() => {
         this.#mayHaveLostPages = true
         const position = this.position()
         if (position === undefined) return
@@ -125,8 +147,32 @@ export class SqliteTables<T> {
   }
 
   /** The statement is not kept, because SQLite answers some pragmas when it prepares them. */
-  #pragma(text: string): Partial<Record<'synchronous' | 'journal_mode' | 'file' | 'busy', unknown>> {
+  #pragma(text: string): Partial<Record<PragmaColumn, unknown>> {
     return this.#options.database.prepare(`PRAGMA ${text}`).get() as object
+  }
+
+  get #busyTimeoutMs(): number {
+    return Number(this.#pragma('busy_timeout')?.timeout ?? 0)
+  }
+
+  #withoutWaiting<Result>(work: () => Result): Result {
+    const { database } = this.#options
+    const timeoutMs = this.#busyTimeoutMs
+    if (timeoutMs > 0) database.exec('PRAGMA busy_timeout = 0')
+    try {
+      return work()
+    } catch (error) {
+      if (reasonOf(error).includes('database is locked')) this.#lockError = error
+      throw error
+    } finally {
+      if (timeoutMs > 0) database.exec(`PRAGMA busy_timeout = ${timeoutMs}`)
+    }
+  }
+
+  #inTransaction<Result>(work: () => Result): Result {
+    const { database } = this.#options
+    this.#withoutWaiting(() => database.exec('BEGIN IMMEDIATE'))
+    return finishTransaction(database, work)
   }
 
   #apply(entry: Entry<T>): void {

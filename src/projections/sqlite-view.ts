@@ -37,7 +37,6 @@ export function sqliteView<T>(tables: SqliteTables<T>, name: string, log: object
     async apply(entries, { signal, entryId }, call) {
       // The run passes on entries that are in memory without a pause, so transactions would add up to one long block.
       await ownTurn(log)
-      signal.throwIfAborted()
 
       const { firstIndex, lastIndex, previousPosition } = entries
       const innerEnds = call.batchEnds!.filter(end => end >= firstIndex && end < lastIndex)
@@ -48,22 +47,25 @@ export function sqliteView<T>(tables: SqliteTables<T>, name: string, log: object
         return entryId({ index })
       }
 
-      if (ifOpen(() => tables.commit(previousPosition ?? undefined, backlog, positionAt)) === undefined) return false
+      const position = await tables.whenUnlocked(() => {
+        signal.throwIfAborted()
+        return ifOpen(() => tables.commit(previousPosition ?? undefined, backlog, positionAt))
+      })
+      if (position === undefined) return false
       call.stopAfter(endIndex)
       return true
     },
 
-    sync: () =>
-      ifOpen(() => {
-        // The application may have changed a pragma since the start.
-        tables.assertCrashSafe()
-        try {
-          tables.sync()
-        } catch (cause) {
-          const message = `Cannot sync the database of the read model '${name}': ${reasonOf(cause)}. Nothing is lost, but retention waits for that. Check its disk, and that no transaction is left open.`
-          throw new WalError('WAL_IO', message, { cause })
-        }
-      }),
+    async sync() {
+      // The application may have changed a pragma since the start.
+      ifOpen(() => tables.assertCrashSafe())
+      try {
+        await tables.whenUnlocked(() => tables.sync())
+      } catch (cause) {
+        const message = `Cannot sync the database of the read model '${name}': ${reasonOf(cause)}. Nothing is lost, but retention waits for that. Check its disk, and that no transaction is left open.`
+        throw ifOpen(() => new WalError('WAL_IO', message, { cause }))
+      }
+    },
 
     // The errors that `apply` and `onDelete` throw are wrapped, so they have the entry's index and no code.
     blamesEntry: error => Object(error).index !== undefined,

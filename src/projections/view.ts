@@ -11,7 +11,7 @@ export interface View<T> extends Pick<ProjectOptions<T>, 'readPosition'> {
   /** As {@link ProjectOptions.apply}. If it stores an earlier position than that of the chunk, it tells `call`. */
   apply(entries: ViewChunk<T>, context: HandlerContext, call: PartialCall): PromiseLike<boolean> | boolean
   /** Makes every commit so far survive power loss. Absent if a commit does that by itself. */
-  sync?(): void
+  sync?(): Promise<void>
   /** Whether an error of apply() is known to be about an entry, so that the chunk is halved at once. */
   blamesEntry?(error: unknown): boolean
   /** Whether an error of these functions ends the run, because no retry can help. */
