@@ -18,9 +18,12 @@ export interface Backlog<T> {
   readonly batchEnds: number[]
 }
 
-type PragmaColumn = 'synchronous' | 'journal_mode' | 'file' | 'busy' | 'timeout'
+type PragmaColumn = 'synchronous' | 'journal_mode' | 'file' | 'busy' | 'timeout' | LogColumn
+type LogColumn = 'journal_size_limit' | 'log' | 'checkpointed'
 
 const MAX_LOCK_POLL_MS = 100
+/** Several times what SQLite's own write-ahead log needs if no reader is in its way. */
+const SQLITE_LOG_BYTES = 32 << 20
 
 /** The tables of a read model, for both `catchUp()` and `run()`. */
 export class SqliteTables<T> {
@@ -72,6 +75,22 @@ export class SqliteTables<T> {
   /** On macOS, a plain fsync stops at the drive's cache. It stays on, because SQLite's own checkpoints need it too. */
   enableFullFsync(): void {
     this.#options.database.exec('PRAGMA fullfsync = ON')
+  }
+
+  /** By default, the -wal file keeps the largest size that it has ever had. */
+  limitSqliteLog(): void {
+    if (Number(this.#pragma('journal_size_limit')?.journal_size_limit) < 0)
+      this.#options.database.exec(`PRAGMA journal_size_limit = ${SQLITE_LOG_BYTES}`)
+  }
+
+  /** The pages of the -wal file that an open query keeps SQLite from recycling. */
+  pinnedPages(): number {
+    try {
+      const { log, checkpointed } = this.#pragma('wal_checkpoint(PASSIVE)')
+      return Number(log) - Number(checkpointed)
+    } catch {
+      return 0 // This connection has a query open itself.
+    }
   }
 
   position(): string | undefined {
@@ -172,7 +191,21 @@ export class SqliteTables<T> {
   #inTransaction<Result>(work: () => Result): Result {
     const { database } = this.#options
     this.#withoutWaiting(() => database.exec('BEGIN IMMEDIATE'))
-    return finishTransaction(database, work)
+    try {
+      return finishTransaction(database, work)
+    } catch (error) {
+      if (/disk is full|disk I\/O error/.test(reasonOf(error))) this.#tryToEmptySqliteLog()
+      throw error
+    }
+  }
+
+  /** SQLite recycles its -wal file only after a commit, so it never does once that file has filled the disk. */
+  #tryToEmptySqliteLog(): void {
+    try {
+      this.#withoutWaiting(() => this.#options.database.exec('PRAGMA wal_checkpoint(TRUNCATE)'))
+    } catch {
+      // The caller reports the first error.
+    }
   }
 
   #apply(entry: Entry<T>): void {

@@ -6,6 +6,10 @@ import type { View } from './view.js'
 /** A callback that is not synchronous, a read model that was retired, and a closed database. */
 const FATAL_CODES: readonly unknown[] = ['ERR_INVALID_ARG_TYPE', 'WAL_MISMATCH', 'WAL_CLOSED']
 
+/** A busy view syncs about once a second. */
+const SYNCS_PER_CHECK = 30
+const MAX_PINNED_PAGES = 8192
+
 const lastTurns = /* @__PURE__ */ new WeakMap<object, Promise<void>>()
 
 /** Gives each run of a log its own iteration of the event loop. Otherwise, ten of them would block it ten times as long. */
@@ -19,7 +23,14 @@ function ownTurn(log: object): Promise<void> {
  * The tables of a read model, as the view of run(). Throws if they are not fit for it. To the run, a `catchUp()` is just
  * another instance, which is sometimes faster.
  */
-export function sqliteView<T>(tables: SqliteTables<T>, name: string, log: object): View<T> {
+export function sqliteView<T>(
+  tables: SqliteTables<T>,
+  name: string,
+  log: object,
+  report: (pages: number) => void,
+): View<T> {
+  let syncs = 0
+
   function ifOpen<Result>(work: () => Result): Result {
     if (!tables.isClosed) return work()
     const message = `The database of the read model '${name}' is not open. Nothing is lost: the next run() continues where the database is. Close the database only after run() has settled.`
@@ -29,6 +40,7 @@ export function sqliteView<T>(tables: SqliteTables<T>, name: string, log: object
   tables.assertSynchronous()
   ifOpen(() => tables.assertCrashSafe())
   tables.enableFullFsync()
+  tables.limitSqliteLog()
 
   return {
     call: 'run()',
@@ -65,6 +77,8 @@ export function sqliteView<T>(tables: SqliteTables<T>, name: string, log: object
         const message = `Cannot sync the database of the read model '${name}': ${reasonOf(cause)}. Nothing is lost, but retention waits for that. Check its disk, and that no transaction is left open.`
         throw ifOpen(() => new WalError('WAL_IO', message, { cause }))
       }
+      const pages = ++syncs % SYNCS_PER_CHECK === 0 ? tables.pinnedPages() : 0
+      if (pages > MAX_PINNED_PAGES) report(pages)
     },
 
     // The errors that `apply` and `onDelete` throw are wrapped, so they have the entry's index and no code.
