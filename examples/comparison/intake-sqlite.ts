@@ -41,7 +41,7 @@ async function store(request: IncomingMessage): Promise<number> {
 async function sendFeed(request: IncomingMessage, response: ServerResponse) {
   const gone = new AbortController()
   response.on('close', () => gone.abort()).setHeader('content-type', 'text/event-stream')
-  let last = Number(request.headers['last-event-id'] ?? 0)
+  let last = Number(request.headers['last-event-id'] ?? database.prepare('SELECT max(id) id FROM orders').get()!['id'])
   while (!gone.signal.aborted) {
     const rows = database.prepare('SELECT id, data FROM orders WHERE id > ? ORDER BY id LIMIT 1000').all(last)
     if (last > 0 && rows[0] && rows[0]['id'] !== last + 1) return Object.assign(response, { statusCode: 410 }).end()

@@ -13,13 +13,15 @@ const isOrder = (order: Order) =>
 const retention = { maxBytes: 64 << 20, holdForConsumers: ['totals'] }
 const wal = await openWal('data/orders', { encoding: json<Order>(), retention })
 const database = new DatabaseSync('data/totals.db', { timeout: 10_000 })
-database.exec('PRAGMA journal_mode = WAL; CREATE TABLE IF NOT EXISTS totals (item TEXT PRIMARY KEY, sum REAL)')
+database.exec(`PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
+  CREATE TABLE IF NOT EXISTS totals (item TEXT PRIMARY KEY, sum REAL)`)
 const add = database.prepare('INSERT INTO totals VALUES (?, ?) ON CONFLICT DO UPDATE SET sum = sum + excluded.sum')
 const totals = readModel(wal, 'totals', {
   database,
   tables: ['totals'],
   apply: ({ data }) => add.run(data.item, data.quantity),
 })
+let waiting = 0
 
 async function store(request: IncomingMessage): Promise<number> {
   const key = String(request.headers['idempotency-key'] ?? '')
@@ -27,7 +29,10 @@ async function store(request: IncomingMessage): Promise<number> {
   const orders = await readJson(request).catch(() => null)
   if (!Array.isArray(orders) || !orders.every(isOrder)) return 400
   const batch = orders.map(({ item, quantity }) => ({ item, quantity }))
-  await wal.appendBatch(batch, { key, expectedVersion: 0 }).catch(error => {
+  if (waiting >= 256) return 503 // A request stays in memory until its commit, even if its client has left.
+  waiting++
+  const storing = wal.appendBatch(batch, { key, expectedVersion: 0 }).finally(() => waiting--)
+  await storing.catch(error => {
     if (error.code !== 'WAL_WRONG_EXPECTED_VERSION') throw error // Otherwise, an earlier attempt has stored them.
   })
   return 200
@@ -35,12 +40,12 @@ async function store(request: IncomingMessage): Promise<number> {
 
 createServer(async (request, response) => {
   try {
-    if (request.url === '/feed') return await sendEvents(wal, request, response)
+    if (request.url === '/feed') return await sendEvents(wal, request, response, { from: 'end' })
     if (request.url !== '/totals') return response.writeHead(await store(request)).end()
     await totals.catchUp()
     return response.end(JSON.stringify(database.prepare('SELECT * FROM totals').all()))
   } catch (error) {
-    console.error(error)
+    console.error(String(error))
     return response.writeHead(503).end()
   }
 }).listen(Number(process.argv[2] ?? 8080), '127.0.0.1')

@@ -15,7 +15,7 @@ const wal = await openWal('data/nginx/log', {
 })
 
 const database = new DatabaseSync('data/nginx/view.db', { timeout: 10_000 })
-database.exec(`PRAGMA journal_mode = WAL;
+database.exec(`PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
   CREATE TABLE IF NOT EXISTS hits (site TEXT, status TEXT, count INTEGER, PRIMARY KEY (site, status))`)
 const count = database.prepare('INSERT INTO hits VALUES (?, ?, 1) ON CONFLICT DO UPDATE SET count = count + 1')
 const statusOf = (line: string) => line.split('"')[2]?.slice(1, 4) ?? 'unknown'

@@ -159,6 +159,7 @@ describe.runIf(CAN_STRIP_TYPES && IS_LINUX)('the programs of the comparison', ()
         (await send('/orders', { method: 'POST', headers: { 'idempotency-key': key }, body })).status
       const ordersOf = (n: number) => ['tea', 'milk'].map(item => ({ item, quantity: n + 1 }))
       const order = (n: number) => post(`key-${n}`, JSON.stringify(ordersOf(n)))
+      const firstFeed = await send('/feed')
 
       const invalid = [
         '[{"item":"tea","quantity":1},{"item"',
@@ -168,7 +169,7 @@ describe.runIf(CAN_STRIP_TYPES && IS_LINUX)('the programs of the comparison', ()
       ]
       for (const body of invalid) expect(await post('key-0', body)).toBe(400)
       expect(await order(0)).toBe(200)
-      const first = await readFeed(await send('/feed'), 2)
+      const first = await readFeed(firstFeed, 2)
       expect(first.map(({ data }) => data)).toEqual(ordersOf(0))
 
       // Every request is sent twice, and the kill comes while they are in progress.
