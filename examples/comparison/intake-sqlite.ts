@@ -46,7 +46,7 @@ async function sendFeed(request: IncomingMessage, response: ServerResponse) {
     const rows = database.prepare('SELECT id, data FROM orders WHERE id > ? ORDER BY id LIMIT 1000').all(last)
     if (last > 0 && rows[0] && rows[0]['id'] !== last + 1) return Object.assign(response, { statusCode: 410 }).end()
     last = Number(rows.at(-1)?.['id'] ?? last)
-    const hasRoom = response.write(rows.map(({ id, data }) => `id: ${id}\ndata: {"data":${data}}\n\n`).join(''))
+    const hasRoom = response.write(rows.map(({ id, data }) => `data: {"data":${data}}\nid: ${id}\n\n`).join(''))
     if (!hasRoom) await once(response, 'drain', gone).catch(() => {})
     else if (rows.length === 0) await once(commits, 'commit', gone).catch(() => {})
   }

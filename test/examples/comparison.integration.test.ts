@@ -89,12 +89,12 @@ async function startNginx(root: string) {
 /** Reads a feed until it has sent `count` events. */
 async function readFeed(response: Response, count: number) {
   let text = ''
-  const events = () => Array.from(text.matchAll(/^id: (.+)\ndata: (.+)\n\n/gm))
+  const events = () => Array.from(text.matchAll(/^data: (.+)\nid: (.+)\n\n/gm))
   for await (const chunk of response.body!.pipeThrough(new TextDecoderStream())) {
     text += chunk
     if (events().length >= count) break
   }
-  return events().map(([, id, line]) => ({ id: id!, data: JSON.parse(line!).data }))
+  return events().map(([, line, id]) => ({ id: id!, data: JSON.parse(line!).data }))
 }
 
 describe.runIf(CAN_STRIP_TYPES && IS_LINUX)('the programs of the comparison', () => {

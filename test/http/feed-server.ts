@@ -57,7 +57,7 @@ class Client {
 
   /** The ids of the entries, without those of `position` events. */
   ids(): string[] {
-    return Array.from(this.text.matchAll(/^id: (.+)\ndata/gm), match => match[1]!)
+    return Array.from(this.text.matchAll(/^id: (.+)\n\n/gm), match => match[1]!)
   }
 }
 

@@ -11,8 +11,8 @@ async function take(feed: Readable, count: number) {
   let text = ''
   for await (const chunk of feed) {
     text += chunk
-    const events = [...text.matchAll(/^id: (.+)\ndata: (.+)\n\n/gm)]
-    if (events.length >= count) return events.map(event => ({ id: event[1]!, data: JSON.parse(event[2]!).data }))
+    const events = [...text.matchAll(/^data: (.+)\nid: (.+)\n\n/gm)]
+    if (events.length >= count) return events.map(event => ({ id: event[2]!, data: JSON.parse(event[1]!).data }))
   }
   throw new Error(`The feed ended after: ${text}`)
 }
