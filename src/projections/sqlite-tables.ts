@@ -9,7 +9,7 @@ import { discardIfPromise } from '../util/promises.js'
 import { sleep, TIME_SLICE_MS } from '../util/timers.js'
 import { PositionRow } from './position-row.js'
 import type { ReadModelOptions } from './read-model-options.js'
-import { finishTransaction } from './sqlite-driver.js'
+import { finishTransaction, fromDriver } from './sqlite-driver.js'
 
 /** What has been read, and not applied yet. */
 export interface Backlog<T> {
@@ -42,8 +42,14 @@ export class SqliteTables<T> {
     this.#onDeleteRule = new OnDeleteRule(internals, options, problem)
 
     this.#row = new PositionRow(name, options)
-    // Otherwise SQLite only marks the space of a deleted row as free.
-    if (options.onDelete !== undefined) options.database.exec('PRAGMA secure_delete = ON')
+    if (options.onDelete !== undefined) this.#enableSecureDelete()
+  }
+
+  /** Otherwise SQLite only marks the space of a deleted row as free. Turso 0.8.4 ignores the pragma, and returns no row. */
+  #enableSecureDelete(): void {
+    if (fromDriver(fromDriver(this.#options.database.prepare('PRAGMA secure_delete = ON')).get())) return
+    const message = 'onDelete cannot erase rows, because this database ignores PRAGMA secure_delete. Use another driver.'
+    throw new WalError('WAL_UNSUPPORTED', message)
   }
 
   /** False if the driver does not tell. The two names are node:sqlite's and better-sqlite3's. */
