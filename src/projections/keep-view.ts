@@ -30,6 +30,7 @@ export async function keepView<T>(
   const runOptions: RunOptions<T> = {
     ...{ signal, handlerTimeoutMs, chunkMaxEntries, chunkMaxBytes, retry, [RUN_HOOKS]: hooks },
     wholeBatches: true,
+    lingerMs: view.lingerMs,
     onError: (error, _entries, { attempt, canSplit = false }) => run!.onError(error, attempt, canSplit),
   }
 

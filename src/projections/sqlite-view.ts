@@ -6,6 +6,9 @@ import type { View } from './view.js'
 /** A callback that is not synchronous, a read model that was retired, and a closed database. */
 const FATAL_CODES: readonly unknown[] = ['ERR_INVALID_ARG_TYPE', 'WAL_MISMATCH', 'WAL_CLOSED']
 
+/** Otherwise each commit of the log gets a transaction, which blocks the event loop, by default for an fsync. */
+const LINGER_MS = 50
+
 /** A busy view syncs about once a second. */
 const SYNCS_PER_CHECK = 30
 const MAX_PINNED_PAGES = 8192
@@ -44,6 +47,7 @@ export function sqliteView<T>(
 
   return {
     call: 'run()',
+    lingerMs: LINGER_MS,
     readPosition: () => ifOpen(() => tables.position()),
 
     async apply(entries, { signal, entryId }, call) {

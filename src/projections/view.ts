@@ -8,6 +8,8 @@ export type ViewChunk<T> = Parameters<ProjectOptions<T>['apply']>[0]
 export interface View<T> extends Pick<ProjectOptions<T>, 'readPosition'> {
   /** The public function that keeps it, for messages. */
   readonly call: 'project()' | 'run()'
+  /** The run's `lingerMs`, for a view whose commits are too quick for entries to collect meanwhile. */
+  readonly lingerMs?: number
   /** As {@link ProjectOptions.apply}. If it stores an earlier position than that of the chunk, it tells `call`. */
   apply(entries: ViewChunk<T>, context: HandlerContext, call: PartialCall): PromiseLike<boolean> | boolean
   /** Makes every commit so far survive power loss. Absent if a commit does that by itself. */

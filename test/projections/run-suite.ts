@@ -84,6 +84,25 @@ export function runSuite(connect: (path: string) => Database): void {
     await Promise.all([wal.close(), running])
   })
 
+  it('applies a trickle every 50 ms, but at once for a caller who waits', async () => {
+    const clock = new ManualClock()
+    const wal = await open({ clock })
+    const { run, current, stored } = sumsIn(openDatabase(), wal)
+    const running = run()
+    await fill(wal, 1).then(() => until(() => stored() === 1))
+    for (let i = 0; i < 20; i++) await fill(wal, 1)
+    expect(stored()).toBe(1)
+    clock.advance(50)
+    await until(() => stored() === 21)
+
+    await fill(wal, 1).then(() => wal.waitForProcessed('sums', 22))
+    await Promise.all([wal.waitForProcessed('sums', 23), fill(wal, 1)])
+    expect(await fill(wal, 1).then(() => current())).toBe(24)
+    await wal.waitForProcessed('sums', 24)
+    await wal.close()
+    await running
+  })
+
   it('runs two read models on one connection, and stops the one whose row is deleted', async () => {
     const wal = await open()
     const database = openDatabase()
@@ -240,7 +259,7 @@ export function runSuite(connect: (path: string) => Database): void {
       await fill(wal, 2).then(() => wal.waitForProcessed('sums', 2))
       database.close()
 
-      if (next === 'an entry') await fill(wal, 1)
+      if (next === 'an entry') await fill(wal, 1).then(() => walError(wal.waitForProcessed('sums', 3), 'WAL_CLOSED'))
       else if (next === 'an abort') stopping.abort()
       else await walError(wal.close(), 'WAL_CLOSED')
       expect((await running).message).toMatch(/not open. Nothing is lost/)

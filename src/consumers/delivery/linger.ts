@@ -18,18 +18,18 @@ export class Linger<T> {
   /** The segments that were sealed since the last read started. */
   #sealedSegments = 0
   #isWaiting = false
+  readonly #offEnd: () => void
 
   constructor(scope: RunScope<T>) {
     this.#scope = scope
     this.#target = scope.state.log.committedIndex
-    scope.state.log.events.on('commit', this.#onCommit).on('rotate', this.#onRotate).on('pause', this.#endIfFull)
+    scope.state.log.events.on('commit', this.#onCommit).on('rotate', this.#onRotate).on('pause', this.endIfDue)
+    this.#offEnd = scope.state.log.onEnd(this.endIfDue)
   }
 
   close(): void {
-    this.#scope.state.log.events
-      .off('commit', this.#onCommit)
-      .off('rotate', this.#onRotate)
-      .off('pause', this.#endIfFull)
+    this.#offEnd()
+    this.#scope.state.log.events.off('commit', this.#onCommit).off('rotate', this.#onRotate).off('pause', this.endIfDue)
   }
 
   onCall(): void {
@@ -43,7 +43,7 @@ export class Linger<T> {
     const hasCaughtUp = this.#readIndex >= this.#target
     const isInterrupted = reader.isClosed || reader.isStale || reader.isLost
 
-    if (delayMs > 0 && hasCaughtUp && !isInterrupted && !this.#isFull) {
+    if (delayMs > 0 && hasCaughtUp && !isInterrupted && !this.#isDue) {
       this.#isWaiting = true
       await control.wait(delayMs)
       this.#isWaiting = false
@@ -56,6 +56,13 @@ export class Linger<T> {
   afterRead(lastIndex: number): void {
     this.#readIndex = lastIndex
     if (lastIndex >= this.#scope.state.log.committedIndex) this.#waitingBytes = 0
+  }
+
+  /** Nobody has asked a view to linger, so it stops for waitForProcessed(), for retention and for close(). */
+  get #isDue(): boolean {
+    const { reader, state, control } = this.#scope
+    if (reader.followsView && (state.isAwaited || this.#sealedSegments > 0 || control.isLogClosing)) return true
+    return this.#isFull
   }
 
   get #isFull(): boolean {
@@ -73,15 +80,15 @@ export class Linger<T> {
   readonly #onCommit = ({ lastIndex, bytes }: WalEvents['commit'][0]): void => {
     // The event can arrive after the read that returned its entries.
     if (lastIndex > this.#readIndex) this.#waitingBytes += bytes
-    this.#endIfFull()
+    this.endIfDue()
   }
 
   readonly #onRotate = (): void => {
     if (this.#waitingBytes > 0) this.#sealedSegments++
-    this.#endIfFull()
+    this.endIfDue()
   }
 
-  readonly #endIfFull = (): void => {
-    if (this.#isWaiting && this.#isFull) this.#scope.control.endWaits()
+  readonly endIfDue = (): void => {
+    if (this.#isWaiting && this.#isDue) this.#scope.control.endWaits()
   }
 }
