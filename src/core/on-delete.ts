@@ -13,7 +13,6 @@ export class OnDeleteRule {
   /** `problem` is logged at the first deletion if there is no `onDelete`. */
   constructor({ log, logger }: WalInternals, options: { onDelete?: unknown }, problem: string) {
     this.#options = options
-    // Without a logger, only the level `error` becomes a process warning.
     this.#warn = () => logger?.error({ log: log.name, error: problem }, 'deletion received without onDelete')
   }
 

@@ -166,7 +166,7 @@ export interface WalOptions {
   forceUnlock?: boolean | undefined
   /** Logs a warning for each fsync slower than this many milliseconds. `Infinity` disables it. Default: 1000. */
   slowSyncMs?: number | undefined
-  /** A pino-compatible logger. See docs/operations/logging.md. Default: errors become process warnings. */
+  /** A pino-compatible logger. See docs/operations/logging.md. Default: warnings and errors become process warnings. */
   logger?: Logger | undefined
   /** A `FileSystem` from `walrus-wal/testing`. Default: the real file system. */
   fileSystem?: unknown
@@ -205,7 +205,7 @@ export interface FollowOptions {
   waitForLog?: boolean | undefined
   /** Aborts `waitForLog`. It has no effect once the follower is open. */
   signal?: AbortSignal | undefined
-  /** A pino-compatible logger. Default: errors become process warnings. */
+  /** A pino-compatible logger. Default: warnings and errors become process warnings. */
   logger?: Logger | undefined
   /** A `FileSystem` from `walrus-wal/testing`. Default: the real file system. */
   fileSystem?: unknown
