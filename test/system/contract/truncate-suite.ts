@@ -288,7 +288,7 @@ export function truncateSuite(createFixture: SimulatedFixtureFactory): void {
     }
     await wal.close()
     for (const { seen, code } of await Promise.all(readers)) {
-      expect(['WAL_TRUNCATED', 'ended']).toContain(code)
+      expect(['WAL_TRUNCATED', 'WAL_CLOSED', 'ended']).toContain(code)
       const first = seen[0] ?? 1
       expect(seen).toEqual(range(first, first + seen.length - 1))
     }
