@@ -57,10 +57,10 @@ async function append(service: Service, plan: Write, messages: Message[], otherK
       let attempts = 0
       const { lastIndex } = await command(wal, async context => {
         service.emit('command', ++attempts)
-        await context.load(counters, key!)
+        if (counters) await context.load(counters, key!)
         if (plan.thinkMs !== undefined) {
           await sleep(plan.thinkMs)
-          await context.load(counters, otherKey)
+          if (counters) await context.load(counters, otherKey)
         }
         // A command cannot choose its timestamp.
         messages[0]!.options.timestamp = Date.now()
