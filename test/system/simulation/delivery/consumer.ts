@@ -362,7 +362,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
       return id
     }
     const agent = plan.agent && { fixed: AGENT, function: () => AGENT }[plan.agent]
-    const perKey = plan.variesHeaders ? { headers: () => ({}) } : { url: () => url }
+    const perKey = plan.variesHeaders || !options.concurrency ? { headers: () => ({}) } : { url: () => url }
     return forwardToHttp(handle, { ...options, body, agent, url, ...(plan.policy === 'webhooks' && perKey) })
   }
 
