@@ -42,6 +42,7 @@ const optionRules: RulesFor<FollowFilesOptions> = {
  * - The system's error, such as `ENOENT`, if the folder cannot be listed at the start.
  * - `WAL_INVALID_ENTRY` or `WAL_ENTRY_TOO_LARGE` at an invalid line, unless `onInvalid` is set.
  * - `WAL_PRODUCER_ACTIVE` if another call is using `name`.
+ * - `WAL_MISMATCH` if `name` is new, and another name has stored one of the files.
  * - `WAL_UNSUPPORTED` for a JetStream log or a follower.
  * - A TypeError for a shared log, where the call belongs in `onOwner`, and if `parse` or `onInvalid` returns a promise.
  * - `WAL_CLOSED`, `WAL_FAILED` or `WAL_TRUNCATED` if the log closes, fails or loses entries to `truncateAfter()`.

@@ -223,6 +223,16 @@ async function isStillThere(position: Position, signal: AbortSignal): Promise<bo
   })
 }
 
+/** Whether a position was read from this very file. Without birth times, the bytes must confirm the inode number. */
+export async function wasReadFrom(path: string, inode: Inode, position: Position, signal: AbortSignal) {
+  if (isSameFile(inode, position)) return true
+  const hasItsBytes = async (file: OpenFile) => continues(await contentOf(file), position)
+  return OpenFile.use(path, signal, hasItsBytes).catch(error => {
+    if (error instanceof UnreadableFile) return false
+    throw error
+  })
+}
+
 /** A file that cannot be read must not hold up the one that is being identified. */
 function withOther<R>(path: string, signal: AbortSignal, ifUnreadable: R, action: (file: OpenFile) => Promise<R>) {
   return OpenFile.use(path, signal, action).catch(error => {

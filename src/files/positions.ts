@@ -76,6 +76,13 @@ export class Positions {
     return [...names]
   }
 
+  /** The stored positions of another name. */
+  storedUnder(name: string): Position[] {
+    return [...this.#log.acceptedProducers().values()]
+      .filter(({ id }) => id.startsWith(`${ID_PREFIX}${name}:`))
+      .map(({ id, sequence }) => decode(id, sequence))
+  }
+
   get #room(): number {
     const producers = this.#log.acceptedProducers()
     let files = 0

@@ -2,6 +2,10 @@
  * The loop of one call. A *scan* lists the folder and visits each file that has changed, oldest first. Between two scans,
  * change events lead to visits of files that are already identified.
  */
+import { WalError } from '../core/errors.js'
+import { escapeControls } from '../util/printable.js'
+import { mayBeSameFile } from './fingerprint.js'
+import { wasReadFrom } from './identity.js'
 import { Inventory, type TrackedFile } from './inventory.js'
 import { listFolder } from './listing.js'
 import type { FilesReport } from './types.js'
@@ -40,6 +44,7 @@ export class Scanner {
     const inventory = this.#inventory
     const watcher = this.#watcher
     try {
+      await this.#assertNotRenamed()
       await this.#scan()
       const failure = inventory.listing.errors.get(this.#root)
       if (failure !== undefined) throw failure.error
@@ -71,6 +76,21 @@ export class Scanner {
     if (this.#context.log.status === 'paused' && lagBytes > 0)
       problems.push(`At least ${lagBytes} bytes in ${this.#root} wait for the log.`)
     return problems
+  }
+
+  /** Throws WAL_MISMATCH if this name has stored nothing yet, and another one has stored one of its files. */
+  async #assertNotRenamed(): Promise<void> {
+    const { positions, signal } = this.#context
+    if (positions.all.length > 0 || positions.otherNames.length === 0) return
+    await this.#list()
+    const files = this.#inventory.due().map(file => ({ path: file.path, ...this.#inventory.inodeOf(file) }))
+    for (const name of positions.otherNames)
+      for (const position of positions.storedUnder(name)) {
+        const file = files.find(each => mayBeSameFile(each, position))
+        if (file === undefined || !(await wasReadFrom(file.path, file, position, signal))) continue
+        const message = `${escapeControls(file.path)} is already stored under the name '${name}', and a new name would store its lines again. Pass name: '${name}' to followFiles(), or a match that leaves out the files of that name.`
+        throw new WalError('WAL_MISMATCH', message)
+      }
   }
 
   get #listedPaths(): number {
