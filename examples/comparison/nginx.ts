@@ -5,13 +5,9 @@ import { DatabaseSync } from 'node:sqlite'
 import { json, openWal, readModel } from 'walrus-wal'
 import { followFiles } from 'walrus-wal/files'
 
-const print = ({ err, error = err, ...fields }: Record<string, unknown>, message?: string) =>
-  console.warn(message, JSON.stringify(fields), String(error ?? ''))
-
 const wal = await openWal('data/nginx/log', {
   encoding: json<{ site: string; line: string }>(),
   retention: { maxBytes: 64 << 20, holdForConsumers: ['hits'] },
-  logger: { debug() {}, info() {}, warn: print, error: print },
 })
 
 const database = new DatabaseSync('data/nginx/view.db', { timeout: 10_000 })

@@ -5,7 +5,7 @@ type Posting = { id: string; words: string[] }
 
 export async function openSearchIndex(directory: string) {
   const wal = await openWal(`${directory}/log`, { encoding: json<Posting>() })
-  const snapshots = snapshotStore<Map<string, Set<string>>>(`${directory}/snapshots`, { logger: console })
+  const snapshots = snapshotStore<Map<string, Set<string>>>(`${directory}/snapshots`)
   let state = new Map<string, Set<string>>()
   let applied = 0
 
