@@ -25,13 +25,14 @@ const MAX_LOCK_POLL_MS = 100
 /** Several times what SQLite's own write-ahead log needs if no reader is in its way. */
 const SQLITE_LOG_BYTES = 32 << 20
 
+/** A file is here from a failed sync until the commits before it have been written again. All its read models wait for that. */
+const mayHaveLostPages = /* @__PURE__ */ new Set<unknown>()
+
 /** The tables of a read model, for both `catchUp()` and `run()`. */
 export class SqliteTables<T> {
   readonly #options: ReadModelOptions<T>
   readonly #onDeleteRule: OnDeleteRule
   readonly #row: PositionRow
-  /** Set from a failed sync until the commits before it have been written again. */
-  #mayHaveLostPages = false
   /** The last error with which a transaction could not begin, because another connection had the write lock. */
   #lockError: unknown
 
@@ -142,22 +143,23 @@ export class SqliteTables<T> {
   sync(): void {
     const { database } = this.#options
     const { synchronous } = this.#pragma('synchronous')
+    const { file } = this.#pragma('database_list')
     // EXTRA equals FULL in WAL mode. A rollback journal needs it, or the journal can return and undo the commit.
     database.exec('PRAGMA synchronous = EXTRA')
     try {
       // Linux never writes the pages of a failed fsync again, and a hole in SQLite's log cuts off all later commits.
-      if (this.#mayHaveLostPages && this.#withoutWaiting(() => this.#pragma('wal_checkpoint(TRUNCATE)')).busy)
+      if (mayHaveLostPages.has(file) && this.#withoutWaiting(() => this.#pragma('wal_checkpoint(TRUNCATE)')).busy)
         throw new Error("after a failed sync, SQLite's write-ahead log must be emptied, but a query is open")
 
       this.#inTransaction(() => {
-        this.#mayHaveLostPages = true
         const position = this.position()
         if (position === undefined) return
+        if (file) mayHaveLostPages.add(file)
         // SQLite can skip a write that changes nothing, and then syncs nothing.
         this.#row.write('')
         this.#row.write(position)
       })
-      this.#mayHaveLostPages = false
+      mayHaveLostPages.delete(file)
     } finally {
       database.exec(`PRAGMA synchronous = ${synchronous}`)
     }
