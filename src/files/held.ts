@@ -31,6 +31,17 @@ export class HeldFiles {
     }
   }
 
+  /** A deleted file keeps its space while it is open, and a paused log may be waiting for just that. */
+  async closeDeleted(): Promise<void> {
+    for (const [file, handle] of this.#handles) {
+      if (this.#inventory.isListed(file)) continue
+      const stats = await handle.stat({ bigint: true }).catch(() => undefined)
+      if (stats !== undefined && stats.nlink > 0n) continue
+      this.#handles.delete(file)
+      await handle.close().catch(() => undefined)
+    }
+  }
+
   async close(): Promise<void> {
     await Promise.allSettled(Array.from(this.#handles.values(), handle => handle.close()))
   }

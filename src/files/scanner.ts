@@ -158,7 +158,9 @@ export class Scanner {
     const listing = await listFolder(this.#root, options.match, log.name)
     signal.throwIfAborted()
     this.#watcher?.watch(listing.folders)
-    return this.#inventory.update(listing)
+    const hasChanged = this.#inventory.update(listing)
+    if (log.status === 'paused') await this.#visitor.held.closeDeleted()
+    return hasChanged
   }
 
   #visit(file: TrackedFile, cause: Cause): Promise<boolean> {

@@ -83,6 +83,7 @@ export class Visitor {
       if (!inventory.isInodeOf(file, open.stats) || !mayBeSameFile(inventory.inodeOf(file), position)) return false
       const content = await contentOf(open, file.overheadBytes)
       if (!(await continues(content, position))) return false
+      if (content.size > position.offset && (await this.#isReplaced(position))) return false
       inventory.observe(file, open.stats)
       const isSettled = inventory.isSettled(file)
       const keepsRest = options.unterminated === 'keep' && isSettled
@@ -93,6 +94,17 @@ export class Visitor {
       if (error instanceof UnreadableFile) return false
       throw error
     })
+  }
+
+  /** A listed file that continues the position comes first. If the position moved past it, it would look edited. */
+  async #isReplaced(position: Position): Promise<boolean> {
+    if (position.offset === 0) return false
+    for (const other of this.#inventory.due()) {
+      if (other.position !== undefined) continue
+      const test = async (open: OpenFile) => continues(await contentOf(open), position)
+      if (await OpenFile.use(other.path, this.#context.signal, test).catch(() => false)) return true
+    }
+    return false
   }
 
   async #read(file: TrackedFile, open: OpenFile, isSettled: boolean, cause: Cause): Promise<Doubt | undefined> {
