@@ -6,7 +6,7 @@ import { type Doubt, toUnreadFile, unreadable } from './doubts.js'
 import { type Inode, isSameFile, mayBeSameFile } from './fingerprint.js'
 import { PROOF_BYTES } from './identity.js'
 import { emptyListing, type ListedFile, type Listing, type ListingError } from './listing.js'
-import { isWithin } from './names.js'
+import { isWithin, placeOf } from './names.js'
 import type { Position, Positions } from './positions.js'
 import type { Stats } from './system.js'
 import type { UnreadFile } from './types.js'
@@ -209,7 +209,8 @@ export class Inventory {
     const isLasting = found.isSettled || (doubt.outlastsWrites === true && (once || now - since >= settleMs))
     let retryAt = now
     if (isLasting && isFinal(file, doubt)) retryAt = Infinity
-    else if (doubt.reason === 'unterminated' && !once) retryAt = file.changedAt + settleMs
+    else if (doubt.reason === 'unterminated' && !once && !placeOf(file.name).isRotated)
+      retryAt = file.changedAt + settleMs
     else if (isLasting && previous?.isLasting) retryAt += RETRY_FACTOR * settleMs
     file.doubt = { ...doubt, since, isLasting, retryAt }
 
@@ -238,7 +239,8 @@ export class Inventory {
     const pending = [...this.#departures]
     return () => {
       for (const departure of pending) {
-        const bytes = departure.size - (departure.position?.offset ?? 0)
+        const heir = [...this.#files.values()].find(file => file === departure.position?.holder)
+        const bytes = departure.size - Math.max(departure.position?.offset ?? 0, heir ? contentBytes(heir) : 0)
         if (!this.#departures.delete(departure) || bytes <= 0) continue
         this.vanishedFiles++
         this.#settings.notify(

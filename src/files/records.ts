@@ -35,7 +35,9 @@ export async function* readRecords(
         bounds.push(line)
       line = base + next
     }
-    if (isSettled && line === content.size) bounds.push(line)
+    // The start of a line without a newline can already end the record before it.
+    const endsRecord = () => line === content.size || buffer.toString('utf8', line - base).search(pattern) >= 0
+    if (isSettled && isLast && line > start && endsRecord()) bounds.push(line)
 
     const end = bounds.at(-1)!
     if (end > start) {

@@ -88,7 +88,7 @@ export class Visitor {
       const isSettled = inventory.isSettled(file)
       const keepsRest = options.unterminated === 'keep' && isSettled
       if (content.size > position.offset) await open.sync()
-      await this.#store(path, { ...position, path, content, isSettled, keepsRest, active: undefined }, position)
+      await this.#store(path, { ...position, path, content, isSettled: true, keepsRest, active: undefined }, position)
       return !isSettled
     }).catch(error => {
       if (error instanceof UnreadableFile) return false
@@ -192,7 +192,10 @@ export class Visitor {
 
   async #store(path: string, subject: Subject, position: Position): Promise<void> {
     const { log, clock, positions, notify, options } = this.#context
-    const { content, keepsRest, isSettled } = subject
+    const { content, keepsRest, active } = subject
+    // A writer that has begun the successor has ended its last record here.
+    const successor = active && this.#inventory.fileAt(active.path)
+    const isSettled = subject.isSettled || (successor !== undefined && successor.stats.size > 0n)
     const reading = { ...options, log, clock, path, keepsRest, isSettled }
     const warnOfZeros = (offset: number) => notify('warn', { path, offset }, 'a file has a run of zero bytes')
 
