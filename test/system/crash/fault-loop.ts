@@ -110,7 +110,8 @@ export class FaultLoop {
   async #fail({ fault }: FaultKind, nth: number): Promise<boolean> {
     const fs = new SimulatedFileSystem({ seed: this.#scenario.seed })
     const armed = fs.failNth(nth, fault)
-    const harness = this.#createHarness({ fs, oracle: this.#emptyOracle(), clearFaults: () => fs.clearFaults() })
+    const clearFaults = () => fs.clearFaults()
+    const harness = this.#createHarness({ fs, oracle: this.#emptyOracle(), clearFaults, slow: true })
     if (this.#trace) this.#traceFaults(fs, armed)
     await this.#scenario.workload.run(harness)
     fs.clearFaults()
@@ -177,6 +178,8 @@ export class FaultLoop {
     await harness.close()
     await harness.open()
     await harness.close()
+    // The reopen has read from the page cache, which hides the pages that a failed fsync has lost.
+    await this.#check({ fs: harness.fs.crashImage({ seed: 0 }), oracle: harness.oracle.afterPowerLoss() })
   }
 
   async #check(config: HarnessOverrides): Promise<void> {

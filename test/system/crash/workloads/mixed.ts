@@ -16,6 +16,10 @@ export const mixed: Workload = {
     await harness.yieldTurns(2)
     harness.append(2, 2000)
     await harness.settle()
+    harness.append(1, 9000)
+    await harness.settle()
+    // The interval's fsync starts while this call is queued.
+    harness.sync()
     await harness.advanceClock(60)
     harness.rotate()
     harness.transaction(2, 300)
