@@ -34,8 +34,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/segment-writer.js',
-        from: 'return this.file.sync();',
-        to: 'return Promise.resolve();',
+        from: 'async sync() {',
+        to: 'async sync() { return Promise.resolve();',
       },
     ],
     args: crash('--policy', 'fsync'),
@@ -154,8 +154,8 @@ export const CONTROLS: readonly Control[] = [
     edits: [
       {
         file: 'src/segments/writing/segment-writer.js',
-        from: 'return this.file.sync();',
-        to: 'return this.file.sync().catch(() => this.file.sync());',
+        from: 'async sync() {',
+        to: 'async sync() { return this.file.sync().catch(() => this.file.sync());',
       },
     ],
     args: fault('--policy', 'fsync'),
