@@ -157,7 +157,7 @@ export class Scanner {
     const { log, options, signal } = this.#context
     const listing = await listFolder(this.#root, options.match, log.name)
     signal.throwIfAborted()
-    this.#watcher?.watch(listing.folders)
+    this.#watcher?.watch(listing.folders, listing.files.size)
     const hasChanged = this.#inventory.update(listing)
     if (log.status === 'paused') await this.#visitor.held.closeDeleted()
     return hasChanged

@@ -2,10 +2,16 @@
 import { join } from 'node:path'
 import { onAbort } from '../util/abort.js'
 import { type Clock, pauseOrAbort } from '../util/clock.js'
-import { type Stats, watchFolder } from './system.js'
+import { type Stats, statOf, watchFolder } from './system.js'
 
 /** A busy file is read ten times a second. The first write after a quiet time is read at once. */
 const GATHER_MS = 100
+/**
+ * A program such as nginx causes an event for each line. Once the events of one pause cost more than a listing would, the
+ * folder is *flooded*: it is not watched until the next listing, which follows after this time, or sooner if a file has come or gone.
+ */
+const FLOODED_GATHER_MS = 500
+const MIN_FLOOD_EVENTS = 16
 
 /** Monotonic times. A listing is due at `latest`, or at `earliest` if one has been requested. */
 export interface ListingTimes {
@@ -18,8 +24,12 @@ export class Watcher {
   readonly #signal: AbortSignal
   /** The function that stops each watch. */
   readonly #watches = new Map<string, () => void>()
+  #folders: ReadonlyMap<string, Stats> = new Map()
   #written = new Set<string>()
   #needsListing = false
+  /** Since the last listing or pause began. */
+  #events = 0
+  #maxEvents = MIN_FLOOD_EVENTS
   #wake: (() => void) | undefined
 
   constructor(clock: Clock, signal: AbortSignal) {
@@ -27,8 +37,11 @@ export class Watcher {
     this.#signal = signal
   }
 
-  /** Watches these folders, and no others. */
-  watch(folders: ReadonlyMap<string, Stats>): void {
+  /** Watches these folders, and no others. `fileCount` is what a listing of them has to examine. */
+  watch(folders: ReadonlyMap<string, Stats>, fileCount = 0): void {
+    if (folders.size > 0) this.#folders = folders
+    this.#events = 0
+    this.#maxEvents = MIN_FLOOD_EVENTS + folders.size + fileCount / 2
     // A watch ends with its folder, so one that was created again needs a new watch.
     const paths = new Map(Array.from(folders, ([path, stats]) => [`${stats.ino}:${stats.birthtimeNs}:${path}`, path]))
     for (const [key, stop] of this.#watches) {
@@ -64,8 +77,16 @@ export class Watcher {
   /** Resolves with the paths that were written to, or with undefined once a listing is due. */
   async next({ earliest, latest }: ListingTimes): Promise<ReadonlySet<string> | undefined> {
     const clock = this.#clock
-    this.#signal.throwIfAborted()
-    await pauseOrAbort(clock, Math.max(0, Math.min(GATHER_MS, latest - clock.monotonic())), this.#signal)
+    const pause = (delayMs: number) => {
+      this.#signal.throwIfAborted()
+      return pauseOrAbort(clock, Math.max(0, Math.min(delayMs, latest - clock.monotonic())), this.#signal)
+    }
+    this.#events = 0
+    await pause(GATHER_MS)
+    for (let waitedMs = GATHER_MS; this.#watches.size === 0 && waitedMs < FLOODED_GATHER_MS; waitedMs += GATHER_MS) {
+      if (await this.#hasFolderChanged()) break
+      await pause(GATHER_MS)
+    }
     for (;;) {
       this.#signal.throwIfAborted()
       const waitMs = (this.#needsListing ? Math.min(earliest, latest) : latest) - clock.monotonic()
@@ -79,8 +100,17 @@ export class Watcher {
     }
   }
 
+  /** A folder's modification time changes when a file is created, renamed or deleted in it. */
+  async #hasFolderChanged(): Promise<boolean> {
+    for (const [path, { mtimeNs }] of this.#folders)
+      if ((await statOf(path).catch(() => undefined))?.mtimeNs !== mtimeNs) return true
+    return false
+  }
+
   #onEvent(folder: string, writtenName: string | undefined): void {
-    if (writtenName === undefined) this.requestListing()
+    const isFlooded = writtenName !== undefined && ++this.#events > this.#maxEvents
+    if (isFlooded) this.close()
+    if (isFlooded || writtenName === undefined) this.requestListing()
     else this.#written.add(join(folder, writtenName))
     this.#wake?.()
   }
