@@ -2,7 +2,7 @@ import { Converter, ReflectionKind } from 'typedoc'
 
 /** The sidebar's sections, by the folder of a page. */
 const SECTIONS = { guides: 'Guides', operations: 'Operations', reference: 'Reference', internals: 'Internals' }
-/** The guides of the README's "Start with your job", which get a section before the other guides. */
+/** The guides to whole jobs, which get a section before the other guides. */
 const JOBS = [
   'collector',
   'projections',

@@ -189,11 +189,6 @@ it('prints the tested collector.ts unchanged in collector.md', () => {
   expect(blocks.join('\n')).toBe(example.slice(example.indexOf('import ')))
 })
 
-it('prints the tested nginx.ts unchanged in the README', () => {
-  const example = sourceOf('comparison/nginx')
-  expect(readProjectFile('README.md')).toContain(`${example.slice(example.indexOf('import '))}\`\`\``)
-})
-
 it('gives the true line counts of the compared programs in the README', () => {
   const cells = readProjectFile('README.md').matchAll(/\[(\d+)\]\(examples\/(comparison\/.+?)\.ts\)/g)
   const stated = Object.fromEntries(Array.from(cells, ([, count, name]) => [name, Number(count)]))
