@@ -1,6 +1,6 @@
 import { type EntryFields, FLAG_HAS_KEY } from '../codec/record/format.js'
 import { SPLIT_ADVICE, WalError } from '../core/errors.js'
-import { MAX_UNCOUNTED_BYTES } from '../core/letter-headers.js'
+import { MAX_LETTER_HEADER_BYTES } from '../core/letter-headers.js'
 import { CommitBuilder, type CommitBuilderConfig, type PreparedBatch } from '../log/writing/commit-builder.js'
 import { QueuedCommit } from '../log/writing/queued-commit.js'
 import type { Clock } from '../util/clock.js'
@@ -104,7 +104,7 @@ export class FrameBuilder extends CommitBuilder<PendingFrames> {
 
   /** A quarter of the server's limit, up to 1 KiB, is kept free for NATS headers, and those need only 160 bytes. */
   protected allowEntriesUpTo(): boolean {
-    return this.#limits.messageBytes >= 4 * MAX_UNCOUNTED_BYTES
+    return this.#limits.messageBytes >= 4 * MAX_LETTER_HEADER_BYTES
   }
 
   #batchBytes(payloads: readonly Uint8Array[], inTransaction: boolean): number {

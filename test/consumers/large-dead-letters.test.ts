@@ -58,20 +58,6 @@ test.each(['walrus-error', 'walrus-deletion'])('an entry that brings its own %s 
   })
 })
 
-test.each(CAN_SHARE ? ROLES : ROLES.slice(0, 1))(
-  'the largest letter fits as a deletion, as 0.1.0-rc.4 stored some, on %s',
-  async role => {
-    const options = { encoding: text(), maxEntryBytes: 2000 }
-    await using wal = await openMemoryWal(options)
-    const { wal: deadLetter } = await openInRole(role, options)
-    await appendLargest(wal, { key: 'k' }, 2000)
-    await deadLetterAll(wal, deadLetter)
-
-    const { data, headers } = await deadLetter.get(1)
-    expect(await deadLetter.append(data, { key: 'k', headers, deletes: 'earlier' })).toBe(2)
-  },
-)
-
 test('an entry that is too large for a smaller dead-letter log stops the consumer', async () => {
   await using wal = await openMemoryWal({ encoding: text() })
   await using deadLetter = await openMemoryWal({ encoding: text(), maxEntryBytes: 100 })

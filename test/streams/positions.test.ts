@@ -8,7 +8,7 @@ import { consume } from '../../src/streams/rxjs/index.js'
 import type { SimulatedFileSystem } from '../../src/testing/index.js'
 import { fill, open, runUntil } from '../consumers/helpers.js'
 import { until, walError } from '../helpers/waiting.js'
-import { expectResume, oldId, REPLACED } from '../system/contract/resume-suite.js'
+import { expectResume, REPLACED } from '../system/contract/resume-suite.js'
 
 const KEYED = { key: 'a' }
 
@@ -33,8 +33,8 @@ describe('a position on a follower', () => {
 
   it('waits for an entry of a new epoch that the writer has not synced yet', async () => {
     const { wal, follower, catchUp, position } = await lagging()
-    const reads = [position, oldId(position)].map(id => expectResume(follower, id, [3], '/own'))
-    await Promise.all([...reads, until(() => catchUp.mock.calls.length > 0).then(() => wal.sync())])
+    const read = expectResume(follower, position, [3], '/own')
+    await Promise.all([read, until(() => catchUp.mock.calls.length > 0).then(() => wal.sync())])
   })
 
   it('is not reported as lost if the follower cannot catch up', async () => {

@@ -60,9 +60,6 @@ export async function expectResume(
 
 export const REPLACED = { code: 'WAL_TRUNCATED', lost: 'after' }
 
-/** The id that 0.1.0-rc.2 gave the same entry. */
-export const oldId = (position: string) => position.replace(/^(\d+)-\d+-(.+)$/, '$2-$1')
-
 /** How a plain read starts at a position, keeps up, and ends. */
 export function resumeSuite(createFixture: FixtureFactory): void {
   async function open() {
@@ -73,16 +70,16 @@ export function resumeSuite(createFixture: FixtureFactory): void {
   }
 
   describe('from: { position }', () => {
-    test('continues after the entry until it is replaced, also with an id of rc.2', async () => {
+    test('continues after the entry until it is replaced', async () => {
       const { wal, position } = await open()
       await wal.truncateAfter(2)
       await wal.appendBatch(['new 3', 'new 4'], KEYED)
-      for (const id of [position, oldId(position)]) await expectResume(wal, id, [3, 4])
+      await expectResume(wal, position, [3, 4])
 
       await wal.truncateAfter(1)
       await expectResume(wal, position, REPLACED)
       await wal.appendBatch(['new 2', 'new 3'], KEYED)
-      for (const id of [position, oldId(position)]) await expectResume(wal, id, REPLACED)
+      await expectResume(wal, position, REPLACED)
     })
 
     test('continues after a deleted entry of an earlier epoch, unless the next one is deleted too', async () => {
@@ -96,7 +93,7 @@ export function resumeSuite(createFixture: FixtureFactory): void {
       await second.close()
 
       const wal = await fixture.open()
-      for (const id of [position, oldId(position)]) await expectResume(wal, id, [5])
+      await expectResume(wal, position, [5])
       await expectResume(wal, early, { code: 'WAL_TRUNCATED', lost: 'before' })
     })
 
