@@ -18,11 +18,17 @@ function testsOf(path) {
   return folder && `test/${folder}/`
 }
 
+/** The rules of these folders hold for every backend, so most of their tests are in the suites that all backends share. */
+function sharedSuitesOf(path) {
+  return /^src\/(log|api|streams)\//.test(path) ? ['test/system/contract/', 'test/system/fast-routes/'] : []
+}
+
 const changed = [
   ...git('diff', '-z', '--name-only', process.argv[2] ?? 'HEAD', '--'),
   ...git('ls-files', '-z', '--others', '--exclude-standard'),
 ]
-const tests = [...new Set(changed.map(testsOf))].filter(path => path && existsSync(path))
+const candidates = changed.flatMap(path => [testsOf(path), ...sharedSuitesOf(path)])
+const tests = [...new Set(candidates)].filter(path => path && existsSync(path))
 if (tests.length === 0) {
   console.log('No changed file has tests of its own.')
   process.exit(0)
