@@ -42,7 +42,11 @@ function webpack() {
     'webpack.config.mjs',
     `export default { target: 'node', mode: 'production', optimization: { minimize: false }, entry: './smoke.mjs', output: { path: ${JSON.stringify(outputPath('.'))}, filename: 'webpack.cjs' } }`,
   )
-  return bundled(outputPath('webpack.cjs'), project.bin('webpack'), '--config', 'webpack.config.mjs')
+  project.must(project.bin('webpack'), '--config', 'webpack.config.mjs')
+  const start = (...args) => smokeFailure(runIsolated(project, outputPath('webpack.cjs'), node, ...args))
+  // Under pm2, the main program is a launcher in another folder.
+  project.write('launcher.cjs', 'require(process.argv.pop())')
+  return start('%') ?? start(project.path('launcher.cjs'), '%')
 }
 
 function rollup() {

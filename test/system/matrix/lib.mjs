@@ -89,17 +89,22 @@ export function runIsolated(project, file, ...command) {
   const binaries = project.path('node_modules', '@koromix')
   const directory = mkdtempSync(join(tmpdir(), 'walrus-alone-'))
   const name = file.split('/').at(-1)
-  // Moved instead of copied, because a bundle may contain the path at which it was built.
   const moved = join(directory, 'node_modules', '@koromix')
   mkdirSync(dirname(moved))
   renameSync(binaries, moved)
   try {
+    // A bundle may contain the path at which it was built, but must load nothing from there.
+    project.write(
+      `node_modules/@koromix/koffi-${process.platform}-${process.arch}/index.js`,
+      "console.error('koffi was loaded from the build folder'); process.exit(1)",
+    )
     cpSync(file, join(directory, name), { recursive: true })
     if (existsSync(`${file}.files`)) cpSync(`${file}.files`, directory, { recursive: true })
     const [program, ...args] = command.length > 0 ? command : [join(directory, name)]
     const filled = args.map(arg => (arg === '%' ? join(directory, name) : arg))
     return run({ cwd: directory, env: { ...process.env, PATH: '/nonexistent' } }, program, ...filled)
   } finally {
+    rmSync(binaries, { recursive: true, force: true })
     renameSync(moved, binaries)
     rmSync(directory, { recursive: true, force: true })
   }
