@@ -1,4 +1,6 @@
 // Regenerates the screenshots in docs/pictures. With a directory argument, it also saves every other view there.
+// Needs Chromium and pngquant.
+import { execFileSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer } from 'node:http'
 import { tmpdir } from 'node:os'
@@ -66,7 +68,10 @@ async function capture(page, name, route = name) {
   await page.goto(`${origin}/#${route}`)
   await sleep(name === 'overview' ? 0 : 1500)
   await page.locator('progress, .row td[colspan]:text-is("…"), .empty').first().waitFor({ state: 'detached' })
-  await page.screenshot({ path: join(target, `inspector-${name}.png`), fullPage: true })
+  const path = join(target, `inspector-${name}.png`)
+  await page.screenshot({ path, fullPage: true })
+  // The pictures are part of the package. With 64 colors, they take a third of the space.
+  execFileSync('pngquant', ['--force', '--strip', '--nofs', '--ext', '.png', '64', path])
 }
 
 async function captureDeletions(page) {
