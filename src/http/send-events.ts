@@ -30,6 +30,8 @@ const FEED_HEADERS = {
  * client's permissions first, and leave the status to this function. With Fastify, pass `request.raw` and
  * `reply.hijack().raw`.
  *
+ * Each event includes the entry's key and headers. Without `from`, a client that has no id receives the whole log.
+ *
  * An `EventSource` reconnects after a response with status 200 has ended or broken, and stops at any other status (HTML
  * standard, "Server-sent events"). So the answer is:
  *

@@ -1,0 +1,90 @@
+import { monotonic, nextTick, nextTurn } from '../../util/timers.js'
+import type { ReaderScheduler, ScheduledReader } from './reader-scheduler.js'
+
+/** Up to this many busy feeds of a group run without a limit, so that they keep up with a bulk load. */
+export const MAX_UNLIMITED_FEEDS = 16
+
+/** About the cost of one request. An idle turn takes microseconds, so feeds get nearly all the time of an idle process. */
+const MIN_SHARE_MS = 0.25
+const MAX_SHARE_MS = 10
+/** If the process is suspended during a chunk, the feeds must not rest for as long again. */
+const MAX_EXCESS_MS = 100
+
+/**
+ * Keeps a large number of feeds (Server-Sent Events) from starving the writers of their process. Node.js accepts one
+ * connection in each turn of the event loop. If each commit went to every feed at once, requests would wait in the
+ * kernel, where group commit cannot combine them, and each would pay for a write to every feed.
+ *
+ * So the feeds wait in one queue, and read one chunk each. In every turn, the queue gets as much time as the rest of the
+ * process has just used. A chunk cannot be interrupted, so any excess is deducted from the following turns. A feed waits
+ * before it reads, so it holds no chunk meanwhile, and then gets the commits that it has missed together.
+ */
+export class FeedScheduler {
+  readonly #unlimited: ReaderScheduler
+  readonly #now: () => number
+  /** By group, the feeds that are queued or have run in this turn. Idle feeds and stalled clients do not count. */
+  readonly #busy = new Map<string, Set<ScheduledReader>>()
+  /** Both of these map a feed to its group. */
+  readonly #queued = new Map<ScheduledReader, string>()
+  readonly #served = new Map<ScheduledReader, string>()
+  #isRunning = false
+
+  constructor(unlimited: ReaderScheduler, now = monotonic) {
+    this.#unlimited = unlimited
+    this.#now = now
+  }
+
+  /** Queues a feed that has entries to read. It never runs synchronously. Returns whether it must wait for its turn. */
+  schedule(feed: ScheduledReader, group: string): boolean {
+    const busy = this.#busy.get(group) ?? new Set()
+    this.#busy.set(group, busy.add(feed))
+
+    const mustWait = busy.size > MAX_UNLIMITED_FEEDS
+    if (mustWait) {
+      this.#queued.set(feed, group)
+    } else {
+      this.#served.set(feed, group)
+      this.#unlimited.schedule(feed)
+    }
+    if (!this.#isRunning) void this.#runTurns()
+    return mustWait
+  }
+
+  async #runTurns(): Promise<void> {
+    this.#isRunning = true
+    let excessMs = 0
+    while (this.#busy.size > 0) {
+      const yieldedAt = this.#now()
+      await nextTurn()
+      const startedAt = this.#now()
+      const shareMs = Math.min(Math.max(startedAt - yieldedAt, MIN_SHARE_MS), MAX_SHARE_MS)
+      const deadline = startedAt + shareMs - excessMs
+
+      await this.#serveUntil(deadline)
+      excessMs = Math.min(Math.max(this.#now() - deadline, 0), MAX_EXCESS_MS)
+      this.#forgetServed()
+    }
+    this.#isRunning = false
+  }
+
+  async #serveUntil(deadline: number): Promise<void> {
+    for (const [feed, group] of this.#queued) {
+      if (this.#now() >= deadline) return
+      this.#queued.delete(feed)
+      this.#served.set(feed, group)
+      feed.run()
+      // Most of the cost is in the microtasks and ticks that format the chunk and write it to the socket.
+      await new Promise(resolve => nextTick(resolve))
+    }
+  }
+
+  #forgetServed(): void {
+    for (const [feed, group] of this.#served) {
+      if (this.#queued.has(feed)) continue
+      const busy = this.#busy.get(group)!
+      busy.delete(feed)
+      if (busy.size === 0) this.#busy.delete(group)
+    }
+    this.#served.clear()
+  }
+}
