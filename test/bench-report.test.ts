@@ -1,6 +1,7 @@
 import { expect, it } from 'vitest'
+import { fromRoot } from './helpers/project.js'
 
-const { resultTable } = await import(new URL('../bench/lib/report.mjs', import.meta.url).href)
+const { examplesTable, resultTable } = await import(new URL('../bench/lib/report.mjs', import.meta.url).href)
 
 it.each([
   [
@@ -17,4 +18,15 @@ it.each([
     isBrief: true,
   })
   expect(table.split('\n')[2]).toBe(`| Row (${unit}) | 2K–4K | ${cells} |`)
+})
+
+it('prints the CPU time of an example beside its line counts, whether it wins or loses', () => {
+  const result = (name: string, ours: number) => ({
+    name,
+    unit: 'CPU µs',
+    samples: { 'walrus-wal': [ours], SQLite: [20] },
+  })
+  const rows = examplesTable(fromRoot('.'), [result('nginx-steady', 60), result('nginx-pressure', 10)]).split('\n')
+  expect(rows[2]).toContain('nginx-sqlite.ts) | 3× more | **2× less** |')
+  expect(rows[4]).toContain('ledger-sqlite.ts)** | not measured | not measured |')
 })

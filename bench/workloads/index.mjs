@@ -1,6 +1,7 @@
 import { cluster } from './cluster.mjs'
 import { commands } from './commands.mjs'
 import { consumers } from './consumers.mjs'
+import { examples } from './examples.mjs'
 import { followers } from './followers.mjs'
 import { history } from './history.mjs'
 import { jetstream } from './jetstream.mjs'
@@ -42,6 +43,7 @@ import { sustained } from './sustained.mjs'
 /** @type {(Workload & { group: string })[]} */
 export const workloads = Object.entries({
   jobs,
+  examples,
   reasons,
   producers,
   followers,
