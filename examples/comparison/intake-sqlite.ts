@@ -45,6 +45,7 @@ async function sendFeed(request: IncomingMessage, response: ServerResponse) {
   while (!gone.signal.aborted) {
     const rows = database.prepare('SELECT id, data FROM orders WHERE id > ? ORDER BY id LIMIT 1000').all(last)
     if (last > 0 && rows[0] && rows[0]['id'] !== last + 1) return Object.assign(response, { statusCode: 410 }).end()
+    if (!response.headersSent) response.write(`id: ${last}\n\n`) // For a client that reconnects before its first order.
     last = Number(rows.at(-1)?.['id'] ?? last)
     const hasRoom = response.write(rows.map(({ id, data }) => `data: {"data":${data}}\nid: ${id}\n\n`).join(''))
     if (!hasRoom) await once(response, 'drain', gone).catch(() => {})
@@ -58,7 +59,7 @@ createServer(async (request, response) => {
     if (request.url !== '/totals') return response.writeHead(await store(request)).end()
     return response.end(JSON.stringify(database.prepare('SELECT * FROM totals').all()))
   } catch (error) {
-    console.error(error)
+    console.error(String(error))
     return response.headersSent ? response.destroy() : response.writeHead(503).end()
   }
 }).listen(Number(process.argv[2] ?? 8080), '127.0.0.1')

@@ -1,5 +1,5 @@
 // An HTTP intake. POST /orders stores a JSON array whole or not at all, and once for each Idempotency-Key. GET /totals
-// sums the orders, and GET /feed sends the latest ones as they arrive. intake-sqlite.ts does the same with SQLite alone.
+// sums the orders, and GET /feed sends new ones as they arrive. intake-sqlite.ts does the same with SQLite alone.
 import { createServer, type IncomingMessage } from 'node:http'
 import { DatabaseSync } from 'node:sqlite'
 import { json as readJson } from 'node:stream/consumers'
@@ -21,7 +21,8 @@ const totals = readModel(wal, 'totals', {
   tables: ['totals'],
   apply: ({ data }) => add.run(data.item, data.quantity),
 })
-let waiting = 0
+// A waiting request stays in memory even if its client has left. With two counts, a locked view cannot stop the orders.
+const waiting = { orders: 0, totals: 0 }
 
 async function store(request: IncomingMessage): Promise<number> {
   const key = String(request.headers['idempotency-key'] ?? '')
@@ -29,9 +30,9 @@ async function store(request: IncomingMessage): Promise<number> {
   const orders = await readJson(request).catch(() => null)
   if (!Array.isArray(orders) || !orders.every(isOrder)) return 400
   const batch = orders.map(({ item, quantity }) => ({ item, quantity }))
-  if (waiting >= 256) return 503 // A request stays in memory until its commit, even if its client has left.
-  waiting++
-  const storing = wal.appendBatch(batch, { key, expectedVersion: 0 }).finally(() => waiting--)
+  if (waiting.orders >= 256) return 503
+  waiting.orders++
+  const storing = wal.appendBatch(batch, { key, expectedVersion: 0 }).finally(() => waiting.orders--)
   await storing.catch(error => {
     if (error.code !== 'WAL_WRONG_EXPECTED_VERSION') throw error // Otherwise, an earlier attempt has stored them.
   })
@@ -42,7 +43,9 @@ createServer(async (request, response) => {
   try {
     if (request.url === '/feed') return await sendEvents(wal, request, response, { from: 'end' })
     if (request.url !== '/totals') return response.writeHead(await store(request)).end()
-    await totals.catchUp()
+    if (waiting.totals >= 256) return response.writeHead(503).end()
+    waiting.totals++
+    await totals.catchUp().finally(() => waiting.totals--)
     return response.end(JSON.stringify(database.prepare('SELECT * FROM totals').all()))
   } catch (error) {
     console.error(String(error))

@@ -37,8 +37,14 @@ async function transfer(id: string, from: string, to: string, cents: number): Pr
   }
 }
 
+// A waiting request stays in memory even if its client has left. With two counts, a locked view cannot stop transfers.
+const waiting = { transfers: 0, queries: 0 }
+
 createServer(async (request, response) => {
   const [, id, from, to, cents] = /^\/(\w{1,64})\/(\w{1,64})\/(\w{1,64})\/([1-9]\d{0,8})$/.exec(request.url!) ?? []
+  const kind = id ? 'transfers' : 'queries'
+  if (waiting[kind] >= 256) return response.writeHead(503).end()
+  waiting[kind]++
   try {
     if (id && request.method === 'POST') return response.writeHead(await transfer(id, from!, to!, Number(cents))).end()
     if (request.url !== '/balances') return response.writeHead(404).end()
@@ -47,5 +53,7 @@ createServer(async (request, response) => {
   } catch (error) {
     console.error(error)
     return response.writeHead(503).end()
+  } finally {
+    waiting[kind]--
   }
 }).listen(Number(process.argv[2] ?? 8080), '127.0.0.1')

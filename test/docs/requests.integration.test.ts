@@ -92,6 +92,18 @@ describe.each([
   ['a transaction', TRANSACTION],
   ['a producer', PRODUCER],
 ])('the handler with %s', (_, code) => {
+  it('answers 503 while 256 requests are waiting, and accepts requests again afterwards', async () => {
+    const server = await serve(code)
+    const waiting = range(1, 256).map(n => server.begin('key', { account: `account-${n}` }))
+    for (const request of waiting) request.write('{')
+    await server.until({ running: 256 })
+    expect(await server.post('late', bodyOf([1]))).toBe('503 Too many requests are waiting')
+
+    for (const request of waiting) request.destroy()
+    await server.until({ running: 0 })
+    expect(await server.post('late', bodyOf([1]))).toBe('200 stored')
+  })
+
   it('stores each line once if 20 clients repeat one request', async () => {
     const server = await serve(code)
     const numbers = range(1, 2000)

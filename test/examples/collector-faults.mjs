@@ -11,9 +11,6 @@ export { json } from 'walrus-wal'
 
 replaceImports(['rxjs', 'walrus-wal', 'walrus-wal/rxjs'], import.meta.url)
 
-const { timeout } = AbortSignal
-AbortSignal.timeout = ms => timeout(Number(process.env.DEADLINE_MS ?? ms))
-
 export const auditTime = () => rxjs.auditTime(10)
 
 export async function openWal(directory, options) {

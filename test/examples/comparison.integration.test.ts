@@ -29,9 +29,13 @@ function start(program: string, cwd: string, argument: string) {
   return killer(spawn(process.execPath, args, { cwd, stdio: ['ignore', 'ignore', 'inherit'] }))
 }
 
-function query<Row>(path: string, sql: string): Row[] {
+function openDatabase(path: string) {
   const { DatabaseSync } = createRequire(import.meta.url)('node:sqlite') as typeof import('node:sqlite')
-  const database = new DatabaseSync(path, { timeout: 10_000 })
+  return new DatabaseSync(path, { timeout: 10_000 })
+}
+
+function query<Row>(path: string, sql: string): Row[] {
+  const database = openDatabase(path)
   try {
     return database.prepare(sql).all() as Row[]
   } finally {
@@ -48,6 +52,7 @@ async function startServer(program: string) {
   const cwd = workingDirectory()
   let kill = start(program, cwd, String(port))
   return {
+    cwd,
     /** Repeats the request until it gets an answer, as a client would. */
     send: (path: string, init?: RequestInit) => until(() => fetch(`http://127.0.0.1:${port}${path}`, init)),
     async restart() {
@@ -179,12 +184,36 @@ describe.runIf(CAN_STRIP_TYPES && IS_LINUX)('the programs of the comparison', ()
       expect(new Set(await Promise.all([...attempts, ...numbers(50).map(order)]))).toEqual(new Set([200]))
 
       const feed = await send('/feed', { headers: { 'last-event-id': first[1]!.id } })
+      const newFeed = await send('/feed')
       expect(await order(50)).toBe(200)
+      expect((await readFeed(newFeed, 2)).map(({ data }) => data)).toEqual(ordersOf(50))
       const rest = (await readFeed(feed, 100)).map(({ data }) => data).sort((a, b) => a.quantity - b.quantity)
       expect(rest).toEqual(numbers(51).slice(1).flatMap(ordersOf))
       expect(await (await send('/totals')).json()).toEqual(['tea', 'milk'].map(item => ({ item, sum: (51 * 52) / 2 })))
     },
   )
+
+  it.each([
+    ['comparison/intake.ts', 'totals'],
+    ['comparison/ledger.ts', 'balances'],
+  ])('%s limits the queries that wait for a locked view, and still accepts writes', async (program, view) => {
+    const { cwd, send } = await startServer(program)
+    // The intake reads the key and the body, and the ledger reads the path.
+    const body = '[{"item":"tea","quantity":1}]'
+    const write = (id: string) =>
+      send(`/${id}/bank/ada/1`, { method: 'POST', headers: { 'idempotency-key': id }, body })
+    await send(`/${view}`)
+    const database = openDatabase(join(cwd, `data/${view}.db`))
+    database.exec('BEGIN IMMEDIATE')
+    await write('first')
+
+    const queries = numbers(257).map(async () => (await send(`/${view}`)).status)
+    expect(await Promise.race(queries)).toBe(503)
+    expect((await write('second')).status).toBe(200)
+    database.close()
+    expect((await Promise.all(queries)).filter(status => status === 200)).toHaveLength(256)
+    expect((await send(`/${view}`)).status).toBe(200)
+  })
 
   it.each(['comparison/ledger.ts', 'comparison/ledger-sqlite.ts'])(
     '%s makes each transfer once, and overdraws no account',
