@@ -1,4 +1,6 @@
+import { ProcessWarnings } from '../../src/core/process-warnings.js'
 import type { Logger } from '../../src/index.js'
+import { ManualClock } from './manual-clock.js'
 
 export interface Line extends Record<string, unknown> {
   level: keyof Logger
@@ -12,4 +14,11 @@ export function fakeLogger(): { logger: Logger; lines: Line[] } {
     lines.push({ ...details, level, message })
   }
   return { logger: { debug: at('debug'), info: at('info'), warn: at('warn'), error: at('error') }, lines }
+}
+
+/** Like the default logger, but without the lines of earlier tests, which could turn a first warning into a repeat. */
+export function freshDefaultLogger(): Logger {
+  const warnings = new ProcessWarnings(new ManualClock())
+  const at = (level: 'warn' | 'error') => (fields: object, message?: string) => warnings.print(level, fields, message)
+  return { debug() {}, info() {}, warn: at('warn'), error: at('error') }
 }

@@ -18,3 +18,13 @@ function patternOf(text: string): RegExp {
   const literal = text.split('...').map(part => part.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&'))
   return new RegExp(`, ${literal.join('.*')}, `)
 }
+
+/** A busy machine causes this warning in any program. Node.js adds its hint to the first warning of a process. */
+export function withoutSlowSyncs(output: string): string {
+  return output.replace(/^.*WalrusWarning: slow fsync.*\n(\(Use .*\n)?/gm, '')
+}
+
+/** The process warnings of this package in a program's output. */
+export function warningsIn(output: string): string[] {
+  return withoutSlowSyncs(output).match(/(?<=WalrusWarning: ).*/g) ?? []
+}
