@@ -1,6 +1,6 @@
-import { collectionMembers, isObject } from '../../core/depth.js'
+import { collectionMembers } from '../../core/depth.js'
 import { builtin, types } from '../../util/builtins.js'
-import { isPlainData, isPlainObject } from '../../util/plain-object.js'
+import { isPlainData } from '../../util/plain-object.js'
 
 /** The names that survive cloning, from StructuredSerializeInternal in the HTML standard. Any other becomes 'Error'. */
 const ERROR_NAMES = ['Error', 'EvalError', 'RangeError', 'ReferenceError', 'SyntaxError', 'TypeError', 'URIError']
@@ -21,29 +21,26 @@ export function clonedMembers(value: object): Iterable<unknown> | undefined {
 
 /** Like clonedMembers(), but also throws for an object that would lose its class. Private fields cannot be detected. */
 export function plainMembers(value: object): Iterable<unknown> | undefined {
-  if (keepsClass(value)) return clonedMembers(value)
+  if (keepsClass(value)) return Array.isArray(value) ? arrayMembers(value) : clonedMembers(value)
   throw new Error(
     `An instance of ${className(value)} would be loaded without its class and its #private fields. Convert it to plain objects, arrays, Maps and Sets before save(), and rebuild it after load(). Or pass snapshotStore() an encoding that does both`,
   )
 }
 
-/** Throws for a getter of a plain object, at any depth, because it would be loaded as a fixed value. */
-export function assertNoGetters(state: unknown): void {
-  // The loop also visits what it adds, and each object once.
-  const objects = new Set<object>()
-  const add = (value: unknown) => isObject(value) && objects.add(value)
-  add(state)
+/** Listing an array's names creates a string for each element, so only one that has more than elements is checked. */
+function arrayMembers(array: unknown[]): unknown[] {
+  const members = Object.values(array)
+  if (members.length !== array.length) assertNoGetters(array)
+  return members
+}
 
-  for (const object of objects) {
-    if (!isPlainObject(object)) {
-      for (const member of collectionMembers(object) ?? []) add(member)
-      continue
-    }
-    for (const name of Object.keys(object)) {
-      const { get, value } = Object.getOwnPropertyDescriptor(object, name)!
-      if (get) throw new Error(`The getter '${name}' would be loaded as a fixed value. Use a function of the state`)
-      add(value)
-    }
+/** A getter would be loaded as a fixed value, or not at all if it is not enumerable. */
+export function assertNoGetters(object: object): void {
+  for (const name of Object.getOwnPropertyNames(object)) {
+    if (Object.getOwnPropertyDescriptor(object, name)!.get === undefined) continue
+    throw new Error(
+      `The getter '${name}' would no longer be computed after load(). Replace it with a function that takes the state`,
+    )
   }
 }
 
