@@ -4,7 +4,6 @@ import { json, openWal, type Wal, WalError } from 'walrus-wal'
 
 type Posting = { reference: string; cents: number }
 
-// No retention: balances and version checks need the complete history.
 export const openLedger = (directory: string) => openWal(directory, { encoding: json<Posting>() })
 
 export async function loadAccount(wal: Wal<Posting>, key: string) {

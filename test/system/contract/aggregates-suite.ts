@@ -113,6 +113,16 @@ export async function checkAgainstReplay(
 }
 
 export function aggregatesSuite(createFixture: FixtureFactory): void {
+  test('aggregates() refuses retention, and advises removing it only while the history is complete', async () => {
+    const wal = await createFixture().openAs(json<Event>(), { retention: { maxAgeMs: 3_600_000 } })
+    const refusal = () => walError((async () => aggregates(wal, history))(), 'WAL_INVALID_OPTION')
+    expect((await refusal()).message).toContain('Open the log without that option')
+
+    for (const id of 'ab') await wal.append({ id }, { key: id })
+    await wal.truncateBefore(2)
+    expect((await refusal()).message).toContain('removing the option is not enough')
+  })
+
   describe('aggregates()', () => {
     test('equals a fresh replay after commands, direct appends and head truncation', () =>
       checkAgainstReplay(encoding => createFixture().openAs(encoding), { truncations: ['truncateBefore'], numRuns: 3 }))
