@@ -10,12 +10,11 @@
  */
 import type { LogBackend } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
-import { MAX_PRODUCERS, type ProducerLease } from '../core/keys.js'
+import { FILE_PRODUCER_PREFIX as ID_PREFIX, MAX_PRODUCERS, type ProducerLease } from '../core/keys.js'
 import type { EntryInput } from '../core/types/entries.js'
 import { abortable } from '../util/abort.js'
 import { CHECK_BITS, type Fingerprint } from './fingerprint.js'
 
-const ID_PREFIX = 'walrus-files:'
 /** For all names of a log together. The other 124 producers are left to the application. */
 export const MAX_FILES = 900
 /** If the application has many producers, files leave it this many more. Replacing a producer also needs one. */

@@ -321,7 +321,8 @@ export interface Wal<out T, in In = T> extends WalReader<T>, AppendableWal<T, In
    */
   truncateAfter(index: number): Promise<void>
   /**
-   * Durably forgets a producer's sequence. Its entries remain. Does nothing for an unknown id.
+   * Durably forgets a producer's sequence. Its entries remain, and are stored a second time if the source is sent again.
+   * Does nothing for an unknown id.
    * @throws `WAL_PRODUCER_ACTIVE` while a stream uses the id, `WAL_NO_SPACE`, `WAL_FAILED`, `WAL_CLOSED`.
    */
   deleteProducer(producerId: string): Promise<void>

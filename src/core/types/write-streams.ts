@@ -22,7 +22,12 @@ export interface ProducerChecks {
 
 /** Makes a `writable()` or `transform()` stream safe to rerun: chunks that are already stored are skipped. */
 export interface StreamProducerOptions<Chunk> extends ProducerChecks {
-  /** The stream has exclusive use of this id until it ends. Creating a second one throws `WAL_PRODUCER_ACTIVE`. */
+  /**
+   * Names the source. The stream has exclusive use of this id until it ends. Creating a second one throws `WAL_PRODUCER_ACTIVE`.
+   *
+   * **A log keeps at most 1,024 ids,** each until `deleteProducer()`, and refuses a further one with `WAL_TOO_MANY_PRODUCERS`.
+   * So do not give each upload or request its own id. Store it with `appendBatch()`, a `key` and `expectedVersion: 0`.
+   */
   id: string
   /**
    * Returns the chunk's position in the source, such as an offset or LSN. It must increase with every chunk, or the
@@ -46,7 +51,8 @@ export interface BatchChunk<In> {
   /**
    * The source and the chunk's position in it. The stream has exclusive use of each id from its first chunk
    * (`WAL_PRODUCER_ACTIVE`). For each id, it skips chunks up to the stored sequence, and sequences must increase
-   * (`WAL_INVALID_ENTRY`). Cannot be combined with the stream's `producer` option.
+   * (`WAL_INVALID_ENTRY`). Cannot be combined with the stream's `producer` option. A log keeps at most 1,024 ids
+   * (`WAL_TOO_MANY_PRODUCERS`).
    *
    * A chunk without entries advances the sequence. At or below the stored sequence it is ignored, and not counted in
    * `skippedChunks`.
