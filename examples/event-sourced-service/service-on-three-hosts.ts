@@ -10,10 +10,7 @@ const servers = (process.env['NATS_SERVERS'] ?? '127.0.0.1:4222,127.0.0.1:4223,1
 const failover = { pingInterval: 1000, timeout: 2000, maxReconnectAttempts: -1, waitOnFirstConnect: true }
 const connection = await connect({ servers, ...failover })
 
-// Without a logger, warnings such as an overload are not printed. Use your application's, if it has one.
-const logger = { debug() {}, info() {}, warn: console.warn, error: console.error }
-
-const options = { encoding: json<Event>(), logger }
+const options = { encoding: json<Event>() }
 const service = serveJetStreamWal(connection, 'customers', { ...options, durability: 'disk', serve })
 const follower = await followJetStreamWal(connection, 'customers', { ...options, waitForLog: true })
 listen(service, follower)

@@ -26,7 +26,6 @@ export const logOptions = {
   requestTimeoutMs: 2000,
   // Otherwise a host with a wrong generation would start over on empty logs.
   createIfMissing: false,
-  logger: { debug() {}, info() {}, warn: console.warn, error: console.error },
 } as const
 
 export function connectToNats() {

@@ -95,8 +95,8 @@ function checkArguments<T>(wal: ReadableWal<T>, options: ReadableOptions<T> | un
 function answerFailure(reply: Reply, err: unknown, { log, logger = defaultLogger }: WalInternals): void {
   const code = (err as WalError | undefined)?.code
   if (code === 'WAL_TRUNCATED') {
-    // Not an error, because any client can cause this by reading more slowly than retention deletes.
-    if (reply.hasStarted) logger.warn({ log: log.name, err }, 'entries of a feed were removed, response cut off')
+    // Not a warning, because any client can cause this by reading more slowly than retention deletes.
+    if (reply.hasStarted) logger.info({ log: log.name, err }, 'entries of a feed were removed, response cut off')
     reply.end(410)
   } else if (code === 'WAL_INDEX_OUT_OF_RANGE' && !reply.hasStarted) {
     // `from` or `fromVersion` is of another history. A retry would succeed once the log has grown, and skip entries.

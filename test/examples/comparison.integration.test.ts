@@ -10,6 +10,7 @@ import { promisify } from 'node:util'
 import { beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { followWal, json } from 'walrus-wal'
 import { CAN_STRIP_TYPES, IS_LINUX } from '../helpers/platform.js'
+import { warningsIn } from '../helpers/printed.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { workingDirectory } from './harness.js'
 
@@ -25,8 +26,16 @@ function killer(child: ChildProcess): () => Promise<unknown> {
 }
 
 function start(program: string, cwd: string, argument: string) {
-  const args = ['--no-warnings', fromRoot('examples', program), argument]
-  return killer(spawn(process.execPath, args, { cwd, stdio: ['ignore', 'ignore', 'inherit'] }))
+  const args = ['--disable-warning=ExperimentalWarning', fromRoot('examples', program), argument]
+  const child = spawn(process.execPath, args, { cwd, stdio: ['ignore', 'ignore', 'pipe'] })
+  let errors = ''
+  child.stderr.on('data', text => {
+    errors += text
+    process.stderr.write(text)
+  })
+  // A kill can tear a write.
+  onTestFinished(() => expect(warningsIn(errors).filter(line => !line.includes('torn write'))).toEqual([]))
+  return killer(child)
 }
 
 function openDatabase(path: string) {

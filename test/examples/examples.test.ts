@@ -6,7 +6,7 @@ import { stripVTControlCharacters } from 'node:util'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { json, openWal } from 'walrus-wal'
 import { HAS_SQLITE } from '../helpers/platform.js'
-import { missingLines } from '../helpers/printed.js'
+import { missingLines, warningsIn, withoutSlowSyncs } from '../helpers/printed.js'
 import { runNode } from '../helpers/process.js'
 import { fromRoot, projectRoot } from '../helpers/project.js'
 import { projectFiles, readProjectFile } from '../helpers/project-files.js'
@@ -50,7 +50,7 @@ beforeAll(async () => {
 async function run(name: string, cwd: string, ...args: string[]): Promise<string> {
   const { ended, output } = await runNode([join(compiled, `${name}.js`), ...args], { cwd, timeoutMs: 100_000 })
   if (ended !== 0) throw new Error(`${name} ended with ${ended}: ${output}`)
-  return stripVTControlCharacters(output)
+  return withoutSlowSyncs(stripVTControlCharacters(output))
 }
 
 /** Runs a program twice, and then restores its log to the state after the first run. */
@@ -102,7 +102,9 @@ it.for(Object.entries(STANDALONE))(
     const cwd = workingDirectory()
     const first = await run(name, cwd)
     expect(missingLines(sourceOf(name), first), first).toEqual([])
-    expect(await run(name, cwd)).toMatch(second)
+    const again = await run(name, cwd)
+    expect(again).toMatch(second)
+    expect(warningsIn(first + again)).toEqual([])
   },
 )
 
@@ -152,8 +154,7 @@ it('integrations/emmett lists the confirmed guests after a restart', async () =>
 it.each(SENDERS)('$name sends only its new data on a second run', async ({ name, args, item, count }) => {
   const sink = await startSink()
   const cwd = workingDirectory()
-  await run(name, cwd, sink.url, ...args)
-  await run(name, cwd, sink.url, ...args)
+  for (let n = 0; n < 2; n++) expect(warningsIn(await run(name, cwd, sink.url, ...args))).toEqual([])
   expect(sink.stored.join().match(item)).toHaveLength(2 * count)
 })
 

@@ -139,7 +139,7 @@ describe('retention', () => {
       clock.set(24 * HOUR)
       const { lines } = await setUp(options, clock, fs)
       clock.advance(1000)
-      await until(() => lines.some(line => line.level === 'warn' && 'closedMs' in line))
+      await until(() => lines.some(line => line.level === 'info' && 'closedMs' in line))
     },
   )
 

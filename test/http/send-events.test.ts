@@ -223,7 +223,7 @@ describe.each<[Kind, Protocol]>([
 
       expect(client.isBroken).toBe(true)
       expect((await t.get(withId(client.ids().at(-1)))).status).toBe(410)
-      expect(t.logged).toEqual(['warn: entries of a feed were removed, response cut off'])
+      expect(t.logged).toEqual([])
     })
 
     it('cuts off a client that has a truncated entry, and answers 410 although the index is used again', async () => {

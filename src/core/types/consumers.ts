@@ -8,7 +8,7 @@ import type { Chunk, From, WalIterator } from './reading.js'
 export interface ConsumerOptions<T = unknown> {
   /**
    * Where to start if there is no checkpoint. A `{ position }` records progress itself, so it also replaces an existing
-   * checkpoint, as `seek()` does. Default: `'start'`.
+   * checkpoint, as `seek()` does. Default: `'start'`, with a warning if the log's first entries are gone.
    */
   from?: From | undefined
   /** Directory for the checkpoint. Required on a follower. Default: inside the log directory. */

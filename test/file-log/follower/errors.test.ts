@@ -254,8 +254,7 @@ describe('a follower with stale directory listings', () => {
     }
     expect(wal.status).toBe('open')
     expect(String((await wal.get(2)).data)).toBe('entry 2')
-    const warnings = lines.filter(({ level }) => level === 'warn')
-    expect(warnings.map(({ message }) => message)).toEqual([expect.stringContaining('waiting for new segments')])
+    expect(lines.filter(({ message }) => message?.includes('waiting for new'))).toMatchObject([{ level: 'info' }])
     expect(JSON.stringify(lines.map(({ message }) => message))).not.toMatch(/repair/i)
     catchUp()
     await wal.waitForCommit(4)
