@@ -57,7 +57,7 @@ describe('a handler that fails', () => {
     const running = consumer.run(({ length }) => length > 1 && Promise.reject(err), { onError: 'skip' })
     await consumer.waitForCaughtUp()
     await Promise.all([wal.close(), running])
-    expect(lines).toContainEqual(expect.objectContaining({ level: 'warn', err, firstIndex: 1, lastIndex: 2 }))
+    expect(lines).toContainEqual(expect.objectContaining({ level: 'info', err, firstIndex: 1, lastIndex: 2 }))
   })
 
   it('skips only the entries that fail, and reports them', async () => {
