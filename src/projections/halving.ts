@@ -17,12 +17,13 @@ export class Halving {
   #pending: string | undefined
   /** The last kind of error that has gone away by itself. */
   #transient: string | undefined
-  /** The kind of error for which this class has last halved a chunk. */
+  /** The kind of error for which this class has last halved a chunk, or would have if it could. */
   #cause: string | undefined
+  #keepsSize = true
 
-  /** Whether the error that went away last says nothing about the size, because the halving was for another. */
+  /** False if the last chunk has failed with the error that caused the halving, and then passed. So size was not the cause. */
   get keepsSize(): boolean {
-    return this.#cause !== undefined && this.#cause !== this.#transient
+    return this.#keepsSize
   }
 
   /** `attempt` counts the failures of this chunk, from 1. */
@@ -31,12 +32,13 @@ export class Halving {
     const isTransient = kind === this.#transient
     const splits = canSplit && attempt >= (isTransient ? ATTEMPTS_IF_TRANSIENT : ATTEMPTS)
     if (splits && isTransient) this.#transient = undefined
-    if (splits) this.#cause = kind
+    if (splits || (!canSplit && attempt >= ATTEMPTS)) this.#cause = kind
     this.#pending = splits ? undefined : kind
     return splits ? 'split' : 'retry'
   }
 
   afterSuccess(): void {
+    this.#keepsSize = this.#pending === undefined || this.#pending !== this.#cause
     this.#transient = this.#pending ?? this.#transient
     this.#pending = undefined
   }

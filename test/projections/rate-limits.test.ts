@@ -107,3 +107,19 @@ it('finds the size that a server accepts, also behind a token bucket', async () 
   expect(view.indexes).toEqual(range(1, TOTAL))
   expect(sizes().length).toBeLessThan(TOTAL / 20)
 })
+
+it.each([1, 8])('keeps a size of %i through errors of another kind', async maxSize => {
+  async function oversizedCalls(deadlockEvery: number) {
+    let [oversized, fitting] = [0, 0]
+    function isBad({ length }: readonly unknown[]) {
+      if (length > maxSize) oversized++
+      else if (++fitting % deadlockEvery === 0) throw new Error('deadlock detected')
+      return length > maxSize
+    }
+    const { view, run } = await start(() => true, isBad)
+    await until(() => view.indexes.length === TOTAL)
+    await run.stop()
+    return oversized
+  }
+  expect(await oversizedCalls(20)).toBe(await oversizedCalls(Infinity))
+})
