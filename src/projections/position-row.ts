@@ -1,63 +1,65 @@
-import { WalError } from '../core/errors.js'
+import { reasonOf, WalError } from '../core/errors.js'
 import type { ReadModelOptions } from './read-model-options.js'
-import { fromDriver, inTransaction, unsupportedDriver } from './sqlite-driver.js'
+import { type Database, firstRow, fromDriver, inTransaction } from './sqlite-driver.js'
 
 type Definition = Pick<ReadModelOptions<unknown>, 'database' | 'tables' | 'keyPrefix'>
-type Statement = ReturnType<Definition['database']['prepare']>
+type Statement = ReturnType<Database['prepare']>
+/** `tables` is a JSON array. */
 type Row = { position: string | null; tables: string; key_prefix: string }
 
 /** Builds from before the names read a column `prefix` here. They fail without it, instead of taking another's position. */
 const CREATE_TABLE =
   'CREATE TABLE IF NOT EXISTS walrus_position (name TEXT PRIMARY KEY, tables TEXT NOT NULL, key_prefix TEXT NOT NULL, position TEXT)'
-const INSERT = 'INSERT INTO walrus_position (name, tables, key_prefix, position)'
-const GUIDE = 'See walrus-wal/docs/guides/projections.md#changing-a-read-model'
+const INTO = 'INTO walrus_position (name, tables, key_prefix, position)'
+
+const CHANGING = 'walrus-wal/docs/guides/projections.md#changing-a-read-model'
+const ADOPTING = 'walrus-wal/docs/reference/projections.md#adopting-a-filled-table'
 
 /**
  * A read model's row in `walrus_position`.
  *
  * Invariant: a table belongs to one name, and was empty when that name took it. A position for each name would not be
  * enough: a new name for old tables would count every entry twice, and a new table under an old name would lack entries.
+ *
+ * No message advises emptying a table. It may be the only record of deleted entries, or the log may be the wrong one.
  */
 export class PositionRow {
   readonly #name: string
-  readonly #definition: Definition
-  /** A sorted JSON array. */
-  readonly #tables: string
+  readonly #database: Database
+  readonly #log: { readonly firstIndex: number }
+  readonly #tables: readonly string[]
+  readonly #tablesJson: string
   readonly #keyPrefix: string
   readonly #select: Statement
   readonly #update: Statement
 
   /** Creates the row if the name is new. Throws WAL_MISMATCH if the definition does not fit the database. */
-  constructor(name: string, definition: Definition) {
+  constructor(name: string, { database, tables, keyPrefix = '' }: Definition, log: { readonly firstIndex: number }) {
     this.#name = name
-    this.#definition = definition
-    this.#tables = JSON.stringify(definition.tables.toSorted())
-    this.#keyPrefix = definition.keyPrefix ?? ''
+    this.#database = database
+    this.#log = log
+    this.#tables = tables.toSorted()
+    this.#tablesJson = JSON.stringify(this.#tables)
+    this.#keyPrefix = keyPrefix
 
-    const { database } = definition
     fromDriver(database.exec(CREATE_TABLE))
     this.#refuseUnnamed()
+    // A driver that binds only its first argument would update no row if the name were a parameter.
+    this.#update = database.prepare(`UPDATE walrus_position SET position = ? WHERE name = ${quote(name)}`)
     this.#select = database.prepare('SELECT position, tables, key_prefix FROM walrus_position WHERE name = ?')
-    // A driver that binds only its first argument would update no row if the name were a parameter. It has no quotes.
-    this.#update = database.prepare(`UPDATE walrus_position SET position = ? WHERE name = '${name}'`)
-    // Only the first start needs the write lock.
-    if (!this.#select.get(name)) inTransaction(database, () => this.#select.get(name) || this.#create())
-    this.read()
+    // Only a new definition needs the write lock. Another process may get it first, so the checks are repeated.
+    if (this.#isNew()) inTransaction(database, () => this.#isNew() && this.#store())
   }
 
   /** Checks the row each time, so that a process with outdated code stops when another retires its read model. */
   read(): string | undefined {
-    const row = this.#select.get(this.#name) as Row | undefined
-    if (!row) throw this.#mismatch('was removed from walrus_position. Stop using it in this process.')
-    if (row.key_prefix !== this.#keyPrefix)
-      throw this.#mismatch(
-        `was built with the keyPrefix '${row.key_prefix}', not '${this.#keyPrefix}'. Rebuild it under a new name.`,
-      )
-    if (row.tables !== this.#tables)
-      throw this.#mismatch(
-        `was built with the tables ${row.tables}, not ${this.#tables}. An added table would lack the earlier entries, so give it a read model of its own.`,
-      )
-    return row.position ?? undefined
+    const row = this.#row()
+    if (row && this.#matches(row)) return row.position ?? undefined
+    throw this.#mismatch(
+      row
+        ? `was given the tables ${row.tables} and the keyPrefix '${row.key_prefix}' while it was in use. If two read models have this name, give each its own. Otherwise, restart this process with the current code.`
+        : 'was removed from walrus_position while it was in use. If it was retired, stop using it. Otherwise, keep its tables, and restart this process for the next step.',
+    )
   }
 
   /** Call it after read(), in the same transaction. */
@@ -65,46 +67,143 @@ export class PositionRow {
     this.#update.run(position)
   }
 
-  #create(): void {
-    const { database, tables } = this.#definition
-    const ownerOf = database.prepare(
-      'SELECT name FROM walrus_position, json_each(tables) WHERE value = ? COLLATE NOCASE',
-    )
-    for (const table of tables) {
-      const owner = ownerOf.get(table) as { name: string } | undefined
-      if (owner)
-        throw this.#mismatch(
-          `is new, but the table '${table}' belongs to '${owner.name}', so entries could count twice. Give it new tables, or first retire or rename that read model.`,
-        )
-      if (database.prepare(firstRowOf(table)).get())
-        throw this.#mismatch(
-          `is new, but the table '${table}' has rows, so entries could count twice. Give it empty tables, and insert any initial rows after readModel().`,
-        )
+  #row(): Row | undefined {
+    try {
+      return this.#select.get(this.#name) as Row | undefined
+    } catch (error) {
+      // Some migration tools drop the tables that they do not know.
+      if (reasonOf(error).includes('no such table')) return undefined
+      throw error
     }
-    fromDriver(database.prepare(`${INSERT} VALUES (?, ?, ?, NULL)`).run(this.#name, this.#tables, this.#keyPrefix))
+  }
+
+  #store(): void {
+    const replace = this.#database.prepare(`REPLACE ${INTO} VALUES (?, ?, ?, NULL)`)
+    fromDriver(replace.run(this.#name, this.#tablesJson, this.#keyPrefix))
+  }
+
+  #matches(row: Row): boolean {
+    if (row.key_prefix !== this.#keyPrefix) return false
+    if (row.tables === this.#tablesJson) return true
+    const { added, removed } = this.#changesSince(row)
+    return added.length === 0 && removed.length === 0
+  }
+
+  #changesSince(row: Row | undefined): { added: string[]; removed: string[] } {
+    const stored: string[] = row ? JSON.parse(row.tables) : []
+    return { added: without(this.#tables, stored), removed: without(stored, this.#tables) }
+  }
+
+  // ---- the checks at the start
+
+  /** Whether the definition has yet to be stored. Throws if it must not be. */
+  #isNew(): boolean {
+    // Also for a known name, because its row may have been written by hand.
+    for (const table of this.#tables) this.#assertAvailable(table)
+
+    const row = this.#row()
+    if (row && this.#matches(row)) return false
+    if (row?.position) throw this.#changedError(row)
+
+    const filled = this.#changesSince(row).added.find(table => this.#hasRows(table))
+    if (filled === undefined) return true
+    // Another process may have created the row, and applied entries, since it was read.
+    if (this.#row()?.position) return this.#isNew()
+    throw this.#filledError(filled)
+  }
+
+  #assertAvailable(table: string): void {
+    if (this.#isMissing(table))
+      throw this.#mismatch(
+        `lists '${table}', which is not one of your tables in the main database. Create the tables before you call readModel(). SQL views, temporary tables and attached tables are not supported.`,
+      )
+
+    const sql = `SELECT name FROM walrus_position, json_each(tables) WHERE value = ? COLLATE NOCASE AND name <> ${quote(this.#name)}`
+    const owner = firstRow<{ name: string }>(this.#database, sql, table)?.name
+    if (owner === undefined) return
+    throw this.#mismatch(
+      `lists the table '${table}', which belongs to '${owner}', so entries could count twice. To continue that read model, use its name. ${this.#rebuildAdvice('To build another, give it new tables.')}`,
+    )
+  }
+
+  #filledError(table: string): WalError {
+    const { firstIndex } = this.#log
+    const advice =
+      firstIndex === 1
+        ? 'Give it new tables, and let apply() insert any initial rows.'
+        : `Keep the table: the log starts at ${firstIndex}, so it may be the only record of the earlier entries. Restore its position if you know it exactly, or else restore the whole database from a backup.`
+    return this.#mismatch(
+      `has no position, but its table '${table}' has rows, so entries could count twice. A migration may have dropped walrus_position. ${advice}`,
+      firstIndex === 1 ? CHANGING : ADOPTING,
+    )
+  }
+
+  #changedError(row: Row): WalError {
+    const rebuild = this.#rebuildAdvice('Rebuild it under a new name, with new tables.')
+    if (row.key_prefix !== this.#keyPrefix)
+      return this.#mismatch(`was built with the keyPrefix '${row.key_prefix}', not '${this.#keyPrefix}'. ${rebuild}`)
+
+    const { added, removed } = this.#changesSince(row)
+    const problem = `was built with the tables ${row.tables}, not ${this.#tablesJson}.`
+    // A rebuild that has kept the old name changes the list as a rename does. The UPDATE would leave its tables incomplete.
+    const goneCount = removed.filter(table => this.#isMissing(table)).length
+    if (added.length > goneCount || !added.every(table => this.#hasRows(table)))
+      return this.#mismatch(
+        `${problem} An added table would lack the earlier entries. ${rebuild} A read model of its own is right for an added table only if its apply() reads no table of another read model.`,
+      )
+
+    const condition =
+      added.length > 0
+        ? 'If you have only renamed tables, with ALTER TABLE'
+        : `If apply() will never again read or write ${JSON.stringify(removed)}`
+    const update = `UPDATE walrus_position SET tables = ${quote(this.#tablesJson)} WHERE name = ${quote(this.#name)};`
+    return this.#mismatch(`${problem} ${condition}, run: ${update}`)
   }
 
   /** Only a person knows which tables that position has built. */
   #refuseUnnamed(): void {
     const sql = "SELECT name FROM sqlite_master WHERE name = 'walrus_position' AND sql NOT LIKE '%key_prefix%'"
-    const table = fromDriver(fromDriver(this.#definition.database.prepare(sql)).get()) as { name?: string } | undefined
-    if (!table) return
-    // A driver with callbacks returns its statement.
-    if (table.name !== 'walrus_position') throw unsupportedDriver()
+    if (!firstRow(this.#database, sql)) return
 
-    const copy = `${INSERT} SELECT '${this.#name}', '${this.#tables.replaceAll("'", "''")}', prefix, position FROM walrus_old`
+    const copy = `INSERT ${INTO} SELECT ${quote(this.#name)}, ${quote(this.#tablesJson)}, prefix, position FROM walrus_old`
     const upgrade = `BEGIN; ALTER TABLE walrus_position RENAME TO walrus_old; ${CREATE_TABLE}; ${copy}; DROP TABLE walrus_old; COMMIT;`
+    const unfilled = this.#tables.filter(table => this.#isMissing(table) || !this.#hasRows(table))
+    const caution =
+      unfilled.length === 0
+        ? ''
+        : ` There are no rows in ${JSON.stringify(unfilled)}. A new table would lack the earlier entries, so first upgrade the old read model alone, with its old tables.`
     throw this.#mismatch(
-      `has found a position without a name, from an earlier build. If that is the position of the tables ${this.#tables}, run: ${upgrade}`,
+      `has found a position without a name, from an earlier build.${caution} Only if that build has applied its entries to all of ${this.#tablesJson}, run: ${upgrade}`,
     )
   }
 
-  #mismatch(problem: string): WalError {
-    return new WalError('WAL_MISMATCH', `The read model '${this.#name}' ${problem} ${GUIDE}`)
+  #rebuildAdvice(ifPossible: string): string {
+    const { firstIndex } = this.#log
+    if (firstIndex === 1) return ifPossible
+    return `Keep the old tables: the log starts at ${firstIndex}, so a rebuild would lack the deleted entries. A new name can continue from a copy of them (${ADOPTING}).`
+  }
+
+  #isMissing(table: string): boolean {
+    const sql =
+      "SELECT 1 WHERE ? COLLATE NOCASE NOT IN (SELECT name FROM sqlite_master WHERE type = 'table' AND name <> 'walrus_position')"
+    return firstRow(this.#database, sql, table) !== undefined
+  }
+
+  #hasRows(table: string): boolean {
+    return firstRow(this.#database, `SELECT 1 FROM main."${table.replaceAll('"', '""')}" LIMIT 1`) !== undefined
+  }
+
+  #mismatch(problem: string, page = CHANGING): WalError {
+    return new WalError('WAL_MISMATCH', `The read model '${this.#name}' ${problem} See ${page}`)
   }
 }
 
-/** SQLite refuses this query if the table is missing, temporary or in an attached database. */
-function firstRowOf(table: string): string {
-  return `SELECT 1 FROM main."${table.replaceAll('"', '""')}" LIMIT 1`
+function without(tables: readonly string[], others: readonly string[]): string[] {
+  // In names, SQLite ignores the case of ASCII letters only.
+  const fold = (table: string) => table.replace(/[A-Z]/g, letter => letter.toLowerCase())
+  return tables.filter(table => !others.some(other => fold(other) === fold(table)))
+}
+
+function quote(text: string): string {
+  return `'${text.replaceAll("'", "''")}'`
 }

@@ -14,7 +14,8 @@ export interface ReadModelOptions<T> {
   }
   /**
    * Every table that `apply` writes. They must exist, and be empty when the name is first used. From then on, they belong
-   * to that name. `apply` must not read the tables of another read model, which can be at any position.
+   * to that name. Order and case do not matter. To add a table later, rebuild the view under a new name.
+   * `apply` must not read the tables of another read model, which can be at any position.
    */
   tables: readonly string[]
   /**

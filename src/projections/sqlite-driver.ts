@@ -1,13 +1,11 @@
 import { wrongType } from '../core/validate.js'
 import { discardIfPromise } from '../util/promises.js'
+import type { ReadModelOptions } from './read-model-options.js'
 
-export function inTransaction<Result>(database: { exec(sql: string): unknown }, work: () => Result): Result {
+export type Database = ReadModelOptions<unknown>['database']
+
+export function inTransaction<Result>(database: Database, work: () => Result): Result {
   database.exec('BEGIN IMMEDIATE')
-  return finishTransaction(database, work)
-}
-
-/** Does the work of a transaction that has begun, and commits it or rolls it back. */
-export function finishTransaction<Result>(database: { exec(sql: string): unknown }, work: () => Result): Result {
   try {
     const result = work()
     database.exec('COMMIT')
@@ -22,13 +20,22 @@ export function finishTransaction<Result>(database: { exec(sql: string): unknown
   }
 }
 
+/** Runs a query once. Drivers return null or undefined if it has no rows. */
+export function firstRow<Row = object>(database: Database, sql: string, ...values: string[]): Row | undefined {
+  const statement = fromDriver(database.prepare(sql))
+  const row = fromDriver(statement.get(...values))
+  // A driver with callbacks returns its statement.
+  if (typeof Object(row).get === 'function') throw unsupportedDriver()
+  return (row ?? undefined) as Row | undefined
+}
+
 /** Returns the result of a call to the driver, unless it is a promise. */
 export function fromDriver<Result>(result: Result): Result {
   if (discardIfPromise(result)) throw unsupportedDriver()
   return result
 }
 
-export function unsupportedDriver(): TypeError {
+function unsupportedDriver(): TypeError {
   return wrongType(
     'readModel() does not support an asynchronous driver. Use a synchronous one that returns rows as objects, such as node:sqlite or better-sqlite3',
   )

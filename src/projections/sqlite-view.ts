@@ -1,5 +1,5 @@
 import { reasonOf, WalError } from '../core/errors.js'
-import { nextTurn } from '../util/timers.js'
+import { parsePosition } from '../core/position.js'
 import type { SqliteTables } from './sqlite-tables.js'
 import type { View } from './view.js'
 
@@ -9,82 +9,80 @@ const FATAL_CODES: readonly unknown[] = ['ERR_INVALID_ARG_TYPE', 'WAL_MISMATCH',
 /** Otherwise each commit of the log gets a transaction, which blocks the event loop, by default for an fsync. */
 const LINGER_MS = 50
 
-/** A busy view syncs about once a second. */
-const SYNCS_PER_CHECK = 30
-const MAX_PINNED_PAGES = 8192
-
-const lastTurns = /* @__PURE__ */ new WeakMap<object, Promise<void>>()
-
-/** Gives each run of a log its own iteration of the event loop. Otherwise, ten of them would block it ten times as long. */
-function ownTurn(log: object): Promise<void> {
-  const turn = lastTurns.get(log)?.then(() => nextTurn()) ?? nextTurn()
-  lastTurns.set(log, turn)
-  return turn
-}
-
 /**
  * The tables of a read model, as the view of run(). Throws if they are not fit for it. To the run, a `catchUp()` is just
  * another instance, which is sometimes faster.
  */
-export function sqliteView<T>(
-  tables: SqliteTables<T>,
-  name: string,
-  log: object,
-  report: (pages: number) => void,
-): View<T> {
-  let syncs = 0
+export function sqliteView<T>(tables: SqliteTables<T>, name: string): View<T> {
+  const { file } = tables
 
-  function ifOpen<Result>(work: () => Result): Result {
-    if (!tables.isClosed) return work()
+  function assertOpen(): void {
+    if (!file.isClosed) return
     const message = `The database of the read model '${name}' is not open. Nothing is lost: the next run() continues where the database is. Close the database only after run() has settled.`
     throw new WalError('WAL_CLOSED', message)
   }
 
+  /** Replaces the driver's error for a closed database, which would be retried. */
+  async function whileOpen<Result>(work: () => Result | Promise<Result>): Promise<Result> {
+    try {
+      assertOpen()
+      return await work()
+    } catch (error) {
+      assertOpen()
+      throw error
+    }
+  }
+
+  function commit(...[entries, { signal, entryId }, call]: Parameters<View<T>['apply']>): boolean {
+    signal.throwIfAborted()
+    const { firstIndex, lastIndex, previousPosition } = entries
+
+    // While the run has lingered, catchUp() may have applied the start of this chunk, or all of it.
+    const stored = tables.position()
+    const storedIndex = parsePosition(stored ?? '')?.index ?? 0
+    const isInChunk =
+      storedIndex >= firstIndex && storedIndex <= lastIndex && stored === entryId({ index: storedIndex })
+    if (!isInChunk && stored !== (previousPosition ?? undefined)) return false
+    if (storedIndex === lastIndex) return true
+
+    const from = isInChunk ? storedIndex + 1 : firstIndex
+    const innerEnds = call.batchEnds!.filter(end => end >= from && end < lastIndex)
+    const backlog = { entries: entries.filter(({ index }) => index >= from), batchEnds: [...innerEnds, lastIndex] }
+    const position = tables.commit(stored, backlog, index => entryId({ index }))
+    if (position === undefined) return false
+    call.stopAfter(parsePosition(position)!.index)
+    return true
+  }
+
+  async function sync(): Promise<void> {
+    // The application may have changed a pragma since the start.
+    file.assertCrashSafe()
+    try {
+      await file.whenUnlocked(() => tables.sync())
+    } catch (cause) {
+      if (cause instanceof WalError) throw cause
+      const message = `Cannot sync the database of the read model '${name}': ${reasonOf(cause)}. Nothing is lost, but retention waits for that. Check its disk, and that no transaction is left open.`
+      throw new WalError('WAL_IO', message, { cause })
+    }
+  }
+
+  /** The run calls this every few seconds, so a quiet view gives space back too. */
+  function readPosition(): string | undefined {
+    file.limitWal()
+    return tables.position()
+  }
+
   tables.assertSynchronous()
-  ifOpen(() => tables.assertCrashSafe())
-  tables.enableFullFsync()
-  tables.limitSqliteLog()
+  assertOpen()
+  file.assertCrashSafe()
+  file.enableFullFsync()
 
   return {
     call: 'run()',
     lingerMs: LINGER_MS,
-    readPosition: () => ifOpen(() => tables.position()),
-
-    async apply(entries, { signal, entryId }, call) {
-      // The run passes on entries that are in memory without a pause, so transactions would add up to one long block.
-      await ownTurn(log)
-
-      const { firstIndex, lastIndex, previousPosition } = entries
-      const innerEnds = call.batchEnds!.filter(end => end >= firstIndex && end < lastIndex)
-      const backlog = { entries: [...entries], batchEnds: [...innerEnds, lastIndex] }
-      let endIndex = lastIndex
-      const positionAt = (index: number) => {
-        endIndex = index
-        return entryId({ index })
-      }
-
-      const position = await tables.whenUnlocked(() => {
-        signal.throwIfAborted()
-        return ifOpen(() => tables.commit(previousPosition ?? undefined, backlog, positionAt))
-      })
-      if (position === undefined) return false
-      call.stopAfter(endIndex)
-      return true
-    },
-
-    async sync() {
-      // The application may have changed a pragma since the start.
-      ifOpen(() => tables.assertCrashSafe())
-      try {
-        await tables.whenUnlocked(() => tables.sync())
-      } catch (cause) {
-        const message = `Cannot sync the database of the read model '${name}': ${reasonOf(cause)}. Nothing is lost, but retention waits for that. Check its disk, and that no transaction is left open.`
-        throw ifOpen(() => new WalError('WAL_IO', message, { cause }))
-      }
-      const pages = ++syncs % SYNCS_PER_CHECK === 0 ? tables.pinnedPages() : 0
-      if (pages > MAX_PINNED_PAGES) report(pages)
-    },
-
+    readPosition: () => whileOpen(() => file.whenReadable(readPosition)),
+    apply: (...call) => whileOpen(() => file.whenUnlocked(() => commit(...call))),
+    sync: () => whileOpen(sync),
     // The errors that `apply` and `onDelete` throw are wrapped, so they have the entry's index and no code.
     blamesEntry: error => Object(error).index !== undefined,
     isFatal: error => FATAL_CODES.includes(Object(error).code),

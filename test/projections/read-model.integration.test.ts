@@ -8,6 +8,8 @@ import { json, openWal, readModel } from '../../src/index.js'
 import { openMemoryWal } from '../../src/testing/index.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
+import { fileSuite } from './file-suite.js'
+import { namesSuite } from './names-suite.js'
 import { type Database, readModelSuite, sumsIn } from './read-model-suite.js'
 import { runSuite } from './run-suite.js'
 
@@ -35,6 +37,8 @@ function startWorker(...args: string[]) {
 }
 
 describe('better-sqlite3', () => readModelSuite(path => connect(DRIVERS['better-sqlite3'], path)))
+describe('names with better-sqlite3', () => namesSuite(path => connect(DRIVERS['better-sqlite3'], path)))
+describe('the file with better-sqlite3', () => fileSuite(path => connect(DRIVERS['better-sqlite3'], path)))
 describe('run() with better-sqlite3', () => runSuite(path => connect(DRIVERS['better-sqlite3'], path)))
 
 it.each(Object.entries(DRIVERS))('erases rows in compact(), or reports a reader, with %s', async (_name, driver) => {

@@ -2,6 +2,8 @@ import { createRequire } from 'node:module'
 import sqlite from 'node-sqlite3-wasm'
 import { describe } from 'vitest'
 import { HAS_SQLITE } from '../helpers/platform.js'
+import { fileSuite } from './file-suite.js'
+import { namesSuite } from './names-suite.js'
 import { type Database, readModelSuite } from './read-model-suite.js'
 import { runSuite } from './run-suite.js'
 
@@ -25,5 +27,7 @@ const connectBuiltIn = (path: string): Database =>
   new (createRequire(import.meta.url)('node:sqlite').DatabaseSync)(path)
 
 readModelSuite(HAS_SQLITE ? connectBuiltIn : connectWasm)
+describe('names and tables', () => namesSuite(HAS_SQLITE ? connectBuiltIn : connectWasm))
+describe.runIf(HAS_SQLITE)('the file', () => fileSuite(connectBuiltIn))
 describe.runIf(HAS_SQLITE)('run() with node:sqlite', () => runSuite(connectBuiltIn))
 describe('run() with node-sqlite3-wasm', () => runSuite(connectWasm))

@@ -4,7 +4,7 @@ import { copyFileSync, rmSync, statSync, truncateSync } from 'node:fs'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { afterEach, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
-import { followWal, health, json, type Wal } from '../../src/index.js'
+import { followWal, health, json, openWal, type Wal } from '../../src/index.js'
 import { shareWal } from '../../src/shared/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { systemClock } from '../../src/util/clock.js'
@@ -72,7 +72,7 @@ export function runSuite(connect: (path: string) => Database): void {
   it('applies each entry once beside catchUp(), and reports the position', async () => {
     const wal = await open()
     const { run, current, stored, readPosition } = sumsIn(openDatabase(), wal)
-    expect(readPosition()).toBeNull()
+    expect(readPosition()).toMatch(/^0-/)
     const running = run()
     for (let i = 1; i <= 10; i++) {
       await fill(wal, 2, i === 10 ? 'other' : 'k')
@@ -101,6 +101,44 @@ export function runSuite(connect: (path: string) => Database): void {
     await wal.waitForProcessed('sums', 24)
     await wal.close()
     await running
+  })
+
+  /** A run that waits for 50 ms that never pass, while catchUp() has applied entry 2. */
+  async function lingering() {
+    const { logger, lines } = fakeLogger()
+    // The simulated disk could close the log without a turn of the event loop.
+    const wal = await openWal(join(root, 'log'), { encoding, clock: new ManualClock(), logger })
+    cleanups.unshift(() => wal.close())
+    const model = sumsIn(openDatabase(), wal, { onDelete() {} })
+    const running = model.run()
+    await fill(wal, 1).then(() => wal.waitForProcessed('sums', 1))
+    await fill(wal, 1).then(model.catchUp)
+    async function close() {
+      await Promise.all([wal.close(), running])
+      expect(lines.filter(({ level }) => level === 'warn' || level === 'error')).toEqual([])
+    }
+    return { wal, model, close }
+  }
+
+  it.each([true, false])('does not hold compact() for a trickle (after catchUp(): %s)', async catchesUp => {
+    const { wal, model, close } = await lingering()
+    await wal.deleteKey('k', 0)
+    if (catchesUp) await model.catchUp()
+    expect(await wal.compact()).toMatchObject({ heldBy: [], erasedEntries: 2 })
+    await close()
+  })
+
+  it.each([
+    ['truncateBefore()', wal => fill(wal, 1).then(() => wal.truncateBefore(4))],
+    ['a truncateBefore() that is queued with it', wal => Promise.all([fill(wal, 1), wal.truncateBefore(4)])],
+    ['reset()', wal => fill(wal, 1).then(() => wal.reset(4))],
+    ['a rotation', wal => fill(wal, 1).then(() => wal.rotate())],
+    ['close()', wal => fill(wal, 1).then(() => wal.close())],
+  ] as [string, (wal: Wal<number>) => Promise<unknown>][])('applies a trickle at once for %s', async (_, act) => {
+    const { wal, model, close } = await lingering()
+    await act(wal)
+    await until(() => model.stored() === 3)
+    await close()
   })
 
   it('runs two read models on one connection, and stops the one whose row is deleted', async () => {
@@ -168,7 +206,7 @@ export function runSuite(connect: (path: string) => Database): void {
     }
     const model = sumsIn({ exec, prepare: (sql: string) => restored.prepare(sql), close() {} }, wal)
     const running = model.run()
-    await until(() => model.readPosition() !== null)
+    await until(() => model.stored(key) > 0)
     const paused = once(wal, 'pause')
     const importing = pipeline(Array(3000).fill(1), wal.writable({ key }))
     await paused
@@ -236,16 +274,22 @@ export function runSuite(connect: (path: string) => Database): void {
     await Promise.all([wal.close(), running])
   })
 
-  it('lets the event loop run between the transactions of several read models', async () => {
-    const wal = await open()
-    const database = openDatabase()
-    const models = ['a', 'b', 'c'].map(name => sumsIn(database, wal, { name }))
-    await fill(wal, 1)
-    const running = models.map(model => model.run())
+  it.each([
+    ['run', 'log'],
+    ['catchUp', 'log'],
+    ['catchUp', 'connection'],
+  ] as const)('lets the event loop run between the transactions of %s() of one %s', async (call, shared) => {
+    const logs = shared === 'log' ? [await open()] : [await open(), await open(), await open()]
+    const database = shared === 'connection' ? openDatabase() : undefined
+    const models = ['a', 'b', 'c'].map((name, i) =>
+      sumsIn(database ?? openDatabase('', name), logs[i % logs.length]!, { name }),
+    )
+    for (const wal of logs) await fill(wal, 1)
+    const running = models.map(model => model[call]())
     const seen = new Set<number>()
     await until(() => seen.add(models.filter(model => model.stored() === 1).length).has(3))
     expect([...seen]).toEqual([0, 1, 2, 3])
-    await Promise.all([wal.close(), ...running])
+    await Promise.all([...logs.map(wal => wal.close()), ...running])
   })
 
   it.each(['an entry', 'an abort', 'the close of the log'])(

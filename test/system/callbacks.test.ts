@@ -70,7 +70,10 @@ const newSnapshots = (encoding?: Encoding<unknown>, fileSystem = new SimulatedFi
 /** The driver's answers do not matter here, and Node.js 20 has no SQLite. */
 const database = {
   exec: ignore,
-  prepare: (sql: string) => ({ get: () => (sql.startsWith('PRAGMA') ? {} : answerTo(sql, null)), run: ignore }),
+  prepare: (sql: string) => ({
+    get: () => (sql.startsWith('PRAGMA') ? { secure_delete: 1 } : answerTo(sql, null)),
+    run: ignore,
+  }),
 }
 
 type Routes = Record<string, () => Promise<unknown>>

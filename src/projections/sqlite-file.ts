@@ -1,0 +1,267 @@
+import { reasonOf, WalError } from '../core/errors.js'
+import { invalidOption } from '../core/validate.js'
+import { builtin } from '../util/builtins.js'
+import { systemClock } from '../util/clock.js'
+import { nextTurn, sleep } from '../util/timers.js'
+import { type Database, firstRow, fromDriver, inTransaction } from './sqlite-driver.js'
+
+type PragmaColumn = 'synchronous' | 'journal_mode' | 'file' | 'busy' | 'timeout' | 'secure_delete'
+
+// Each driver has its own error codes, but all of them pass on the messages of SQLite.
+const isLocked = (error: unknown) => /database (table )?is locked/.test(reasonOf(error))
+const isFull = (error: unknown) => reasonOf(error).includes('disk is full')
+const isIoError = (error: unknown) => reasonOf(error).includes('I/O error')
+
+const MAX_LOCK_POLL_MS = 100
+
+/** By default, SQLite starts its -wal file over after about 4 MiB. On a full disk, the view needs that room to go on. */
+const USUAL_WAL_BYTES = 5 << 20
+const LARGE_WAL_BYTES = 32 << 20
+
+/** A row of `walrus_position` that tells other processes of a failed sync. No read model's name starts with a dot. */
+const FAILED_SYNC = "'.failed-sync'"
+/** The same by path, for this process, because a failing disk may not take that row. */
+const failedSyncs = /* @__PURE__ */ new Set<string>()
+
+/** By log and by connection. */
+const lastTurns = /* @__PURE__ */ new WeakMap<object, Promise<void>>()
+
+/** The database of a read model as a file: its locks, its syncs and the size of its -wal file. */
+export class SqliteFile {
+  readonly #database: Database
+  readonly #log: object
+  readonly #onWalGrowth: (fields: { path: string; bytes: number }) => void
+  /** Empty for a database in memory. */
+  readonly #path: string
+  readonly #isWalMode: boolean
+  #hasEmptiedWal = false
+  /** The size of a -wal file that cannot be emptied, above which its growth is reported. */
+  #reportAboveBytes: number | undefined
+
+  constructor(database: Database, log: object, onWalGrowth: (fields: object) => void) {
+    this.#database = database
+    this.#log = log
+    this.#onWalGrowth = onWalGrowth
+    this.#path = String(this.#pragma('database_list').file ?? '')
+    this.#isWalMode = this.#pragma('journal_mode').journal_mode === 'wal'
+  }
+
+  // ---- settings
+
+  /** False if the driver does not tell. The two names are node:sqlite's and better-sqlite3's. */
+  get isClosed(): boolean {
+    const { isOpen, open } = this.#database as { isOpen?: boolean; open?: unknown }
+    return (isOpen ?? open) === false
+  }
+
+  /** Throws if a crash could corrupt the file, and so take away even what sync() has covered. */
+  assertCrashSafe(): void {
+    if (Number(this.#pragma('synchronous').synchronous) === 0)
+      throw invalidOption(
+        'run() lets retention delete the entries that the database has applied, but with synchronous = OFF, power loss can corrupt it. Set PRAGMA synchronous = NORMAL',
+      )
+    const mode = this.#pragma('journal_mode').journal_mode
+    if ((mode === 'off' || mode === 'memory') && this.#path)
+      throw invalidOption(
+        `run() lets retention delete the entries that the database has applied, but with journal_mode = ${mode.toUpperCase()}, a crash can corrupt it. Set PRAGMA journal_mode = WAL`,
+      )
+  }
+
+  /** On macOS, a plain fsync stops at the drive's cache. It stays on, because SQLite's own checkpoints need it too. */
+  enableFullFsync(): void {
+    this.#database.exec('PRAGMA fullfsync = ON')
+  }
+
+  /** Otherwise SQLite only marks the space of a deleted row as free. Turso 0.8.4 accepts the pragma, and ignores it. */
+  enableSecureDelete(): void {
+    fromDriver(this.#database.exec('PRAGMA secure_delete = ON'))
+    if (Number(this.#pragma('secure_delete').secure_delete) === 1) return
+    const message =
+      'onDelete cannot erase rows, because this driver ignores PRAGMA secure_delete. Use another one, such as node:sqlite or better-sqlite3.'
+    throw new WalError('WAL_UNSUPPORTED', message)
+  }
+
+  /** The statement is not kept, because SQLite answers some pragmas when it prepares them. */
+  #pragma(text: string): Partial<Record<PragmaColumn, unknown>> {
+    return firstRow(this.#database, `PRAGMA ${text}`) ?? {}
+  }
+
+  #withPragma<Result>(name: string, value: string, original: unknown, work: () => Result): Result {
+    this.#database.exec(`PRAGMA ${name} = ${value}`)
+    try {
+      return work()
+    } finally {
+      this.#database.exec(`PRAGMA ${name} = ${original}`)
+    }
+  }
+
+  // ---- locks
+
+  /**
+   * Runs `work`, and repeats it while another connection has a lock that it needs, for up to the busy timeout. SQLite
+   * would wait on the event loop, and so stop the log too.
+   */
+  async whenUnlocked<Result>(work: () => Result): Promise<Result> {
+    let deadline: number | undefined
+    for (let delayMs = 1; ; delayMs = Math.min(2 * delayMs, MAX_LOCK_POLL_MS)) {
+      await this.#ownTurn()
+      try {
+        return this.#withoutWaiting(work)
+      } catch (error) {
+        if (!isLocked(error)) throw error
+        deadline ??= systemClock.monotonic() + this.#busyTimeoutMs
+        if (systemClock.monotonic() >= deadline) throw error
+      }
+      await sleep(delayMs)
+    }
+  }
+
+  /** With a rollback journal, a writer locks out queries too. */
+  whenReadable<Result>(query: () => Result): Result | Promise<Result> {
+    return this.#isWalMode || !this.#path ? query() : this.whenUnlocked(query)
+  }
+
+  /** Resolves in an iteration of the event loop that no other read model of this log or connection has. */
+  #ownTurn(): Promise<void> {
+    const keys = [this.#log, this.#database]
+    const turn = Promise.all(keys.map(key => lastTurns.get(key))).then(() => nextTurn())
+    for (const key of keys) lastTurns.set(key, turn)
+    return turn
+  }
+
+  get #busyTimeoutMs(): number {
+    return Number(this.#pragma('busy_timeout').timeout ?? 0)
+  }
+
+  #withoutWaiting<Result>(work: () => Result): Result {
+    const timeoutMs = this.#busyTimeoutMs
+    return timeoutMs > 0 ? this.#withPragma('busy_timeout', '0', timeoutMs, work) : work()
+  }
+
+  // ---- commits and syncs
+
+  transaction<Result>(work: () => Result): Result {
+    try {
+      return this.#watchingSyncs(() => inTransaction(this.#database, work))
+    } catch (error) {
+      // SQLite starts its -wal file over only after a commit, so it never does once that file has filled the disk.
+      if (isFull(error)) this.#tryToEmptyWal()
+      throw error
+    }
+  }
+
+  /**
+   * Makes every commit so far survive power loss, also those of other processes. SQLite has no command that only syncs,
+   * so this commits `write` with a sync.
+   *
+   * That proves nothing after a failed sync. Linux does not write those pages again, and a hole in the -wal file cuts off
+   * all later commits. So the -wal file must first be emptied, which writes its pages to the main file and syncs that.
+   *
+   * An earlier process may have died before it could record a failure, so the file is also emptied once after each start.
+   * That does not wait for queries: beside a replicator, which always has one open, retention would stop for good.
+   */
+  sync(write: () => void): void {
+    const database = this.#database
+    const hasFailed =
+      failedSyncs.has(this.#path) || firstRow(database, `SELECT 1 FROM walrus_position WHERE name = ${FAILED_SYNC}`)
+
+    // EXTRA equals FULL in WAL mode. A rollback journal needs it, or the journal can return and undo the commit.
+    this.#withSynchronous('EXTRA', () => {
+      if (hasFailed && !this.emptyWal())
+        throw new Error(
+          'an earlier sync has failed, so the -wal file must be emptied, but another connection has a query or a transaction open',
+        )
+      if (!this.#hasEmptiedWal) this.#tryToEmptyWal()
+
+      this.transaction(() => {
+        if (hasFailed) database.exec(`DELETE FROM walrus_position WHERE name = ${FAILED_SYNC}`)
+        write()
+      })
+    })
+    failedSyncs.delete(this.#path)
+  }
+
+  #withSynchronous(level: 'NORMAL' | 'EXTRA', work: () => void): void {
+    this.#withPragma('synchronous', level, this.#pragma('synchronous').synchronous, work)
+  }
+
+  /** Any commit or checkpoint can sync, and the message does not tell a failed sync from another I/O error. */
+  #watchingSyncs<Result>(work: () => Result): Result {
+    try {
+      return work()
+    } catch (error) {
+      if (isIoError(error)) this.#recordFailedSync()
+      throw error
+    }
+  }
+
+  /** The row needs no sync: it matters only for as long as the page cache has pages that the disk lacks. */
+  #recordFailedSync(): void {
+    failedSyncs.add(this.#path)
+    const sql = `INSERT OR IGNORE INTO walrus_position (name, tables, key_prefix) VALUES (${FAILED_SYNC}, '[]', '')`
+    try {
+      this.#withSynchronous('NORMAL', () => this.#database.exec(sql))
+    } catch {
+      // The caller reports the first error.
+    }
+  }
+
+  // ---- the -wal file
+
+  /** Returns false if another connection is in the way. Does nothing unless the journal mode is WAL. */
+  emptyWal(): boolean {
+    if (this.#watchingSyncs(() => this.#pragma('wal_checkpoint(TRUNCATE)')).busy) return false
+    this.#hasEmptiedWal = true
+    return true
+  }
+
+  #tryToEmptyWal(): boolean {
+    try {
+      return this.#withoutWaiting(() => this.emptyWal())
+    } catch (error) {
+      if (isLocked(error) || isFull(error)) return false
+      throw error
+    }
+  }
+
+  /**
+   * Beside an open query, each commit adds to the -wal file, and SQLite never gives that space back. This empties a file
+   * that is large, or else reports each time that it has doubled.
+   *
+   * @returns False if the file must not grow, because it is larger than the free space. The log may be on that disk, and
+   * the file can only be emptied if the main file has room for its pages.
+   */
+  limitWal(): boolean {
+    if (!this.#path) return true
+    const path = `${this.#path}-wal`
+    const bytes = builtin('fs').statSync(path, { throwIfNoEntry: false })?.size ?? 0
+    const hasRoom = bytes <= USUAL_WAL_BYTES || bytes <= freeBytes(path)
+    if ((hasRoom && bytes <= LARGE_WAL_BYTES) || this.#tryToEmptyWal()) {
+      this.#reportAboveBytes = undefined
+      return true
+    }
+
+    this.#reportAboveBytes ??= bytes
+    if (bytes > this.#reportAboveBytes) {
+      this.#reportAboveBytes = 2 * bytes
+      this.#onWalGrowth({ path, bytes })
+    }
+    return hasRoom
+  }
+
+  assertRoom(): void {
+    if (this.limitWal()) return
+    const message = `Nothing is applied while ${this.#path}-wal is larger than the free space on its disk. End the long query or transaction that keeps SQLite from emptying it, or free some space. Do not delete that file, which has committed rows.`
+    throw new WalError('WAL_NO_SPACE', message)
+  }
+}
+
+/** Infinity if the file system does not tell. */
+function freeBytes(path: string): number {
+  try {
+    const { blocks, bavail, bsize } = builtin('fs').statfsSync(path)
+    return blocks > 0 ? bavail * bsize : Infinity
+  } catch {
+    return Infinity
+  }
+}
