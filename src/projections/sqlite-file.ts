@@ -5,7 +5,7 @@ import { systemClock } from '../util/clock.js'
 import { nextTurn, sleep } from '../util/timers.js'
 import { type Database, firstRow, fromDriver, inTransaction } from './sqlite-driver.js'
 
-type PragmaColumn = 'synchronous' | 'journal_mode' | 'file' | 'busy' | 'timeout' | 'secure_delete'
+type PragmaColumn = 'synchronous' | 'journal_mode' | 'file' | 'busy' | 'timeout' | 'busy_timeout' | 'secure_delete'
 
 // Each driver has its own error codes, but all of them pass on the messages of SQLite.
 const isLocked = (error: unknown) => /database (table )?is locked/.test(reasonOf(error))
@@ -130,7 +130,9 @@ export class SqliteFile {
   }
 
   get #busyTimeoutMs(): number {
-    return Number(this.#pragma('busy_timeout').timeout ?? 0)
+    // Turso 0.8.4 has its own name for the column.
+    const { timeout, busy_timeout } = this.#pragma('busy_timeout')
+    return Number(timeout ?? busy_timeout ?? 0)
   }
 
   #withoutWaiting<Result>(work: () => Result): Result {
