@@ -4,8 +4,7 @@ import { copyFileSync, rmSync, statSync, truncateSync } from 'node:fs'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { afterEach, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
-import { nodeFileSystem } from '../../src/file-system/node.js'
-import { type FileSystem, followWal, health, json, type Wal } from '../../src/index.js'
+import { followWal, health, json, type Wal } from '../../src/index.js'
 import { shareWal } from '../../src/shared/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { systemClock } from '../../src/util/clock.js'
@@ -38,7 +37,7 @@ export function runSuite(connect: (path: string) => Database): void {
     rmSync(root, { recursive: true, force: true })
   })
 
-  async function open(options: LogOptions = {}, fs: FileSystem = new SimulatedFileSystem()) {
+  async function open(options: LogOptions = {}, fs: SimulatedFileSystem | string = new SimulatedFileSystem()) {
     const wal = await openLog(fs, { ...options, encoding })
     cleanups.unshift(() => wal.close())
     return wal
@@ -108,7 +107,7 @@ export function runSuite(connect: (path: string) => Database): void {
   async function lingering() {
     const { logger, lines } = fakeLogger()
     // The simulated disk could close the log without a turn of the event loop.
-    const wal = await open({ directory: join(root, 'log'), clock: new ManualClock(), logger }, nodeFileSystem)
+    const wal = await open({ clock: new ManualClock(), logger }, join(root, 'log'))
     const model = sumsIn(openDatabase(), wal, { onDelete() {} })
     const running = model.run()
     await fill(wal, 1).then(() => wal.waitForProcessed('sums', 1))
