@@ -75,8 +75,8 @@ export interface ReadableWal<out T> extends AsyncDisposable {
   replay(options?: ReplayOptions<T>): Cursor<T>
   /**
    * Reads existing entries, then waits for new ones until the loop exits, the signal aborts or the log closes. `close()` ends
-   * the loop without an error, even if entries are unread, so its end does not mean that the input is whole. With `to`, it
-   * fails with `WAL_CLOSED` instead. If the tail lags, `chunks()` combines the waiting commits, up to `chunkMaxBytes`.
+   * the loop normally if it has read every committed entry. If it is behind, or has not reached `to`, it fails with
+   * `WAL_CLOSED`. If the tail lags, `chunks()` combines the waiting commits, up to `chunkMaxBytes`.
    * @example
    * ```ts
    * for await (const entry of wal.tail({ from: 'end', signal })) console.log(entry.data)
@@ -85,9 +85,9 @@ export interface ReadableWal<out T> extends AsyncDisposable {
   tail(from: number): Cursor<T>
   tail(options?: TailOptions<T>): Cursor<T>
   /**
-   * Returns a tail as a `Readable`, or a replay with `live: false`. `close()` ends a tail without an error, even if
-   * entries are unread, so a later stage must not store a partial batch at `'end'`. In RxJS, use `concatWith(NEVER)`.
-   * With `to`, the stream fails with `WAL_CLOSED` instead.
+   * Returns a tail as a `Readable`, or a replay with `live: false`. `close()` ends a tail that has caught up, although
+   * the log may grow later, so a later stage must not store a partial batch at `'end'`. In RxJS, use `concatWith(NEVER)`.
+   * A stream that is behind, or has not reached `to`, fails with `WAL_CLOSED`. With `as: 'sse'`, a live one just ends.
    */
   readable(options: ReadableOptions<T> & { as: 'ndjson' | 'sse' }): Readable
   readable(options?: ReadableOptions<T> & { as?: 'entries' | undefined }): EntryStream<T>
@@ -168,7 +168,7 @@ export interface WalReader<out T> extends ReadableWal<T>, EventEmitter<WalEvents
   deleteConsumer(name: string): Promise<void>
   /**
    * Resolves when `committedIndex` reaches `index`, which need not be assigned yet. Callers waiting on the same commit
-   * share a promise.
+   * share a promise. Pass the index that `submit()` has returned: `lastIndex` falls back if the log discards entries.
    * @throws `WAL_FAILED`, `WAL_CLOSED`, or the signal's reason.
    */
   waitForCommit(index: number, options?: WaitOptions): Promise<void>
