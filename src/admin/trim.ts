@@ -2,7 +2,8 @@ import { assertLittleEndian } from '../codec/byte-order.js'
 import { createFormat } from '../codec/create-format.js'
 import { encodeManifest, MANIFEST_MAGIC, type Manifest } from '../codec/metadata/manifest.js'
 import { listConsumers } from '../consumers/checkpoints/checkpoint-directory.js'
-import { readCheckpoint } from '../consumers/checkpoints/checkpoint-file.js'
+import { CheckpointFile, readCheckpoint } from '../consumers/checkpoints/checkpoint-file.js'
+import type { WalError } from '../core/errors.js'
 import { defaultLogger } from '../core/logger.js'
 import { firstUnprocessed } from '../core/position.js'
 import type { WalOptions } from '../core/types/opening.js'
@@ -140,6 +141,12 @@ async function trimBy(
   const report = { firstIndex, removedSegments: obsolete.length, freedBytes: sum(obsolete), heldBy }
   if (file === undefined || (firstIndex === chain.firstIndex && obsolete.length === 0)) return report
   const reserve = new Reserve({ fs, directory, bytes: 0, logger: defaultLogger })
+  // The name of the newest segment and the checkpoints may exist only in the page cache, if their writer has crashed.
+  await fs.syncDirectory(directory)
+  for (const { name } of holds) {
+    const store = () => storeAgain(fs, `${directory}/${CONSUMERS_NAME}/${name}`)
+    await reserve.use(store, error => (error as WalError).code === 'WAL_NO_SPACE')
+  }
   await reserve.use(() => file.write(encodeManifest({ ...manifest, firstIndex }), { sync: true, both: true }))
   for (const { path } of obsolete) {
     await reserve.use(() => removeIfExists(fs, path))
@@ -147,6 +154,14 @@ async function trimBy(
   }
   await fs.syncDirectory(directory)
   return report
+}
+
+async function storeAgain(fs: FileSystem, path: string): Promise<void> {
+  const found = readCheckpoint(fs, path)
+  if (found.kind !== 'ok') return
+  const checkpoint = new CheckpointFile(fs, path, { logId: found.logId, replace: false })
+  await checkpoint.store(found.position, found.failure)
+  await checkpoint.close()
 }
 
 /** Last index of a sealed segment, from its successor's header. */

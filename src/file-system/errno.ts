@@ -53,3 +53,11 @@ export function isMissing(error: unknown): boolean {
 export function ignoreMissing(error: unknown): undefined {
   if (!isMissing(error)) throw error
 }
+
+/** Values of `error.syscall` for a failed sync, from Node and from the simulated file system. */
+const SYNCS: ReadonlySet<string> = new Set(['fsync', 'fdatasync', 'sync', 'syncDirectory'])
+
+/** Like `isNoSpace`, but false for a failed sync, which may have lost earlier changes. */
+export function isNoSpaceToWrite(error: unknown): boolean {
+  return isNoSpace(error) && !SYNCS.has((error as NodeJS.ErrnoException).syscall ?? '')
+}

@@ -14,3 +14,43 @@ export async function syncParentDirectory(fs: FileSystem, directory: string): Pr
     if (inner === undefined || outer === undefined || inner.device === outer.device) throw error
   }
 }
+
+const CANNOT_SYNC: ReadonlySet<unknown> = new Set([
+  'EACCES',
+  'EPERM',
+  'EROFS',
+  'EINVAL',
+  'ENOTSUP',
+  'ERR_ACCESS_DENIED',
+])
+
+/**
+ * Handles an error from syncing names that this process has only found. Their directory may be unreadable or on a
+ * read-only mount, which is no reason to refuse them. A sync that was tried and has failed is rethrown.
+ */
+export function ignoreCannotSync(error: unknown): void {
+  if (!CANNOT_SYNC.has((error as NodeJS.ErrnoException).code)) throw error
+}
+
+/**
+ * Like `mkdir -p`, but durable. Each directory is synced into its parent before the next one is created. So if an
+ * earlier call was killed, only the deepest directory that exists can lack that sync, and this call repeats it.
+ */
+export async function makeDirectory(fs: FileSystem, path: string): Promise<void> {
+  const parent = dirname(path)
+  if (parent === path) return
+  if ((await fs.stat(path)) !== undefined) return syncParentDirectory(fs, path).catch(ignoreCannotSync)
+
+  await makeDirectory(fs, parent)
+  await fs.createDirectory(path).catch(error => {
+    // Another consumer or process may have created it concurrently.
+    if (error.code !== 'EEXIST') throw error
+  })
+  try {
+    await fs.syncDirectory(parent)
+  } catch (error) {
+    // A second fsync would prove nothing, so let the next call create it again. This removes only an empty directory.
+    await fs.removeDirectory?.(path).catch(() => undefined)
+    throw error
+  }
+}

@@ -5,7 +5,7 @@ import { ignoreMissing, isMissing, isNoSpace } from '../file-system/errno.js'
 import { nodeFileSystem as fs } from '../file-system/node.js'
 import { removeIfExists } from '../file-system/remove-file.js'
 import { renameNoReplace } from '../file-system/rename-no-replace.js'
-import { syncParentDirectory } from '../file-system/sync-parent.js'
+import { ignoreCannotSync, syncParentDirectory } from '../file-system/sync-parent.js'
 import { readFully, writeAndClose } from '../file-system/transfer.js'
 import type { ArchiveStore, StoreCallOptions, StoredObject, StoreGetOptions } from './store.js'
 import { StoreError } from './store.js'
@@ -56,8 +56,9 @@ class DirectoryStore implements ArchiveStore {
         await renameNoReplace(fs, temporary, path)
       } catch (error) {
         await fs.unlink(temporary).catch(() => undefined) // Must not mask the original error.
-        if ((error as NodeJS.ErrnoException).code === 'EEXIST') return 'exists'
-        throw error
+        if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error
+        await fs.syncDirectory(dirname(path))
+        return 'exists'
       }
 
       await fs.syncDirectory(dirname(path))
@@ -100,6 +101,8 @@ class DirectoryStore implements ArchiveStore {
       signal?.throwIfAborted()
       const folder = folderOf(prefix)
       const names = (await fs.list(this.#path(folder)).catch(ignoreMissing)) ?? (await this.#assertMounted()) ?? []
+      // Retention and pruning delete on the word of a listing, and a killed process may not have synced its last name.
+      if (names.length > 0) await fs.syncDirectory(this.#path(folder)).catch(ignoreCannotSync)
       this.#temporaryFiles.set(
         folder,
         names.filter(name => TEMPORARY.test(name)),

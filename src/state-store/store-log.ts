@@ -2,6 +2,7 @@ import type { LogBackend } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import { internalsOf } from '../core/internals.js'
 import type { Wal } from '../core/types/log.js'
+import { waitForSettled } from '../streams/lifecycle.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
 import { deferred } from '../util/waiters.js'
 
@@ -46,7 +47,10 @@ export class StoreLog {
   /** Makes every accepted entry durable. JetStream with `durability: 'quorum'` offers nothing beyond the commit. */
   sync(): Promise<void> {
     const { log } = this
-    return this.wait(log.supports.waitForDurable ? log.durable(log.lastIndex) : log.committed(log.lastIndex))
+    const { lastIndex } = log
+    const stored = () => (log.supports.waitForDurable ? log.durable(lastIndex) : log.committed(lastIndex))
+    // A log that has ended may have discarded entries, which `lastIndex` then no longer counts.
+    return this.wait(this.isOpen ? stored() : waitForSettled(log, lastIndex).then(stored))
   }
 
   protected get mustDrain(): boolean {

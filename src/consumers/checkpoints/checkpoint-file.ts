@@ -1,9 +1,10 @@
 import { basename, dirname } from 'node:path'
 import type { CheckpointRecord, Position, StoredCheckpoint, StoredFailure } from '../../core/backend.js'
 import { WalError } from '../../core/errors.js'
+import { ignoreMissing, isNoSpaceToWrite } from '../../file-system/errno.js'
 import { ioError, withIoErrors } from '../../file-system/io-error.js'
 import { renameFile } from '../../file-system/rename.js'
-import { syncParentDirectory } from '../../file-system/sync-parent.js'
+import { makeDirectory } from '../../file-system/sync-parent.js'
 import {
   isHardLinked,
   type SlotContent,
@@ -114,6 +115,7 @@ export class CheckpointFile {
   #mustReplace: boolean
   /** Whether the stored value has an error's text. That can quote an entry, so the next write overwrites both slots. */
   #hasFailure = false
+  #hasPublished = false
 
   /** With `replace`, the first write replaces the existing file instead of updating it. */
   constructor(fs: FileSystem, path: string, options: { logId: string; replace: boolean }) {
@@ -140,10 +142,12 @@ export class CheckpointFile {
   async remove(): Promise<void> {
     await this.close()
     await withIoErrors('removing the checkpoint', this.path, async () => {
-      if ((await this.#fs.stat(this.path)) === undefined) return
-      await this.#assertOwnership()
-      await this.#fs.unlink(this.path)
-      await this.#fs.syncDirectory(dirname(this.path))
+      if ((await this.#fs.stat(this.path)) !== undefined) {
+        await this.#assertOwnership()
+        await this.#fs.unlink(this.path)
+      }
+      // An earlier attempt may have unlinked the file without a sync.
+      await this.#fs.syncDirectory(dirname(this.path)).catch(ignoreMissing)
     })
     this.#mustReplace = false
   }
@@ -177,9 +181,28 @@ export class CheckpointFile {
 
   async #writeOnce(payload: Buffer): Promise<void> {
     this.#file ??= this.#mustReplace ? undefined : await this.#open()
+    if (this.#file?.isAsCreated && !this.#hasPublished && (await this.#publishAgain(payload))) return
     if (this.#file !== undefined) return this.#file.write(payload, { sync: true, both: this.#hasFailure })
     this.#file = await this.#publish(payload)
     this.#mustReplace = false
+  }
+
+  /**
+   * A file is updated in place only once its name is durable. One that was never updated may be from a process whose
+   * directory sync failed or never ran, so it is replaced. Resolves to false if there is no space for that: only a
+   * checkpoint that moves lets retention free a full disk, so a sync of the name must then do.
+   */
+  async #publishAgain(payload: Buffer): Promise<boolean> {
+    await this.close()
+    try {
+      this.#file = await this.#publish(payload)
+      return true
+    } catch (error) {
+      if (!isNoSpaceToWrite(error)) throw error
+      await this.#fs.syncDirectory(dirname(this.path))
+      this.#file = await this.#open()
+      return false
+    }
   }
 
   async #open(): Promise<TwoSlotFile | undefined> {
@@ -209,27 +232,12 @@ export class CheckpointFile {
     const directory = dirname(this.path)
     const temporary = `${directory}/.${this.path.slice(directory.length + 1)}.tmp`
     await makeDirectory(fs, directory)
-    // The process that created the directory may have died before syncing its parent.
-    await syncParentDirectory(fs, directory)
     if (await fs.stat(this.path)) await this.#assertOwnership()
     const created = await TwoSlotFile.prepare(fs, temporary, MAGIC, payload)
     await created.close()
     await renameFile(fs, created.path, this.path)
     await fs.syncDirectory(directory)
+    this.#hasPublished = true
     return this.#open()
   }
-}
-
-/** Like `mkdir -p`, but syncs the parent of each directory it creates. */
-export async function makeDirectory(fs: FileSystem, path: string): Promise<void> {
-  if ((await fs.stat(path)) !== undefined) return
-  const parent = dirname(path)
-  await makeDirectory(fs, parent)
-  try {
-    await fs.createDirectory(path)
-  } catch (error) {
-    // Another consumer or process may have created it concurrently.
-    if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error
-  }
-  await fs.syncDirectory(parent)
 }

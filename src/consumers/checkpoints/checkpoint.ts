@@ -57,6 +57,7 @@ export class Checkpoint {
   #takesOver = false
   #current: Position | undefined
   #stored: Position | undefined
+  #needsSync = false
   /** A start or seek position that is not stored yet. Resuming from anything earlier would undo the user's choice. */
   #unstoredSeek: Position | undefined
   /** The last seek that went back, until a write that began after it has succeeded. */
@@ -109,6 +110,31 @@ export class Checkpoint {
     this.#stored = position
     this.#failure = failure
     this.#storedFailure = failure
+    this.#needsSync = position !== undefined && !isRemoteStore(this.#config.store)
+  }
+
+  /**
+   * Whether `stored` was only read from a file. It may then exist only in the page cache, because its writer was killed
+   * before the fsync, or because that fsync failed.
+   */
+  get needsSync(): boolean {
+    return this.#needsSync
+  }
+
+  /** Makes `stored` durable. It is written again, because an fsync skips the pages that an earlier one failed to write. */
+  sync(): Promise<void> {
+    const { store, name, history, log } = this.#config
+    return this.#enqueue(async () => {
+      if (!this.#needsSync) return
+      if (this.#ended) throw logClosed(log.name, `The checkpoint in ${this.location} was not synced.`)
+
+      const failure = this.#storedFailure
+      const record = { logId: history.logId, position: this.#stored!, ...(failure && { failure }) }
+      await store.store(name, record, { replace: false })
+      this.#needsSync = false
+      // The consumer may not be open, and then nothing else would close the file.
+      await store.release(name)
+    })
   }
 
   /** Called when the consumer is opened. A shared store may have missed a change by another process. */
@@ -243,6 +269,7 @@ export class Checkpoint {
       throw logClosed(this.#config.log.name, `The checkpoint in ${this.location} was not updated.`)
     if (this.#stored === undefined)
       throw new WalError('WAL_CLOSED', `The checkpoint in ${this.location} was not stored: the consumer was deleted.`)
+    if (this.#needsSync) await this.sync()
   }
 
   remove(): Promise<void> {
@@ -377,6 +404,7 @@ export class Checkpoint {
 
     this.#writeError = undefined
     this.#stored = position
+    this.#needsSync = false
     this.#storedFailure = failure
     if (takeOver && this.#unstoredSeek === seek) this.#takesOver = false
     if (this.#unstoredSeek === seek) this.#unstoredSeek = undefined

@@ -3,11 +3,12 @@ import type { WalError } from '../../core/errors.js'
 import { divergedError, lossAt, positionAt } from '../../core/position.js'
 import { isShipperName } from '../../core/shipper-name.js'
 import type { RepairedConsumer } from '../../core/types/reports.js'
+import { makeDirectory } from '../../file-system/sync-parent.js'
 import { readFile, writeAndClose } from '../../file-system/transfer.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { foreignCheckpointError } from './checkpoint.js'
 import { listConsumers } from './checkpoint-directory.js'
-import { CheckpointFile, makeDirectory, readCheckpoint } from './checkpoint-file.js'
+import { CheckpointFile, readCheckpoint } from './checkpoint-file.js'
 import { withHint } from './hint.js'
 
 /** The corrupt log whose checkpoints repairWal() copies. */

@@ -134,6 +134,14 @@ export class Disk {
     this.#changeNames([entry(resolved, directory.id)])
   }
 
+  removeDirectory(path: string): void {
+    const resolved = this.#resolve(path, 'rmdir')
+    const { node } = resolved
+    if (node?.kind !== 'directory') throw errnoError(node ? 'ENOTDIR' : 'ENOENT', 'rmdir', path)
+    if (node.visible.size > 0) throw errnoError('ENOTEMPTY', 'rmdir', path)
+    this.#changeNames([entry(resolved, undefined)])
+  }
+
   createOther(path: string): void {
     const resolved = this.#resolveUnused(path, 'symlink')
     this.#nodes.set(this.#nextId, { kind: 'other', id: this.#nextId })
