@@ -154,17 +154,6 @@ describe('the shutdown of a full log', () => {
     expect(errors).toEqual([[expect.objectContaining({ entries }), 'closed without space, entries discarded']])
   })
 
-  test('rejects a sync() and the end of a stream that follow the discard', async () => {
-    const { wal } = await fullLog()
-    const source = new Readable({ objectMode: true, read() {} })
-    const sink = wal.writable()
-    sink.write(LINE)
-    const piping = pipeline(source, sink)
-    await until(() => wal.status === 'paused')
-    source.push(null)
-    await Promise.all([wal.close(), walError(wal.sync(), 'WAL_NO_SPACE'), expect(piping).rejects.toThrow()])
-  })
-
   test('stores every accepted entry if sync() precedes drain()', async () => {
     const { wal, errors } = await fullLog()
     await until(() => wal.status === 'paused')

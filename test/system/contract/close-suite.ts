@@ -1,7 +1,9 @@
 import { once } from 'node:events'
+import { finished } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
 import { bytes } from '../../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../../src/core/types/log.js'
+import { StoreLog } from '../../../src/state-store/store-log.js'
 import type { File } from '../../../src/testing/index.js'
 import { rejection, turns, until, walError } from '../../helpers/waiting.js'
 import {
@@ -132,6 +134,65 @@ export function closeSuite(createFixture: SimulatedFixtureFactory): void {
       expect(wal.stats().cursors).toBe(0)
     })
 
+    const selections = {
+      all: {},
+      'a key': { key: 'a' },
+      'a prefix': { keyPrefix: 'a' },
+      'a filter': { filter: hasKeyA },
+    }
+    describe.each(Object.entries(selections))('with a tail of %s', (_name, selection) => {
+      test('fails it if it is behind', async () => {
+        const wal = await createFixture().open()
+        await wal.appendBatch(['1', '2', '3'], { key: 'a' })
+        const [tail, stream] = [wal.tail(selection), wal.readable(selection)]
+        await wal.close()
+        await walError(collectIndexes(tail), 'WAL_CLOSED')
+        await walError(stream.toArray(), 'WAL_CLOSED')
+      })
+
+      test('ends it after the final commits if it has caught up', async () => {
+        const wal = await createFixture().open()
+        await wal.append('1', { key: 'a' })
+        const tail = wal.tail(selection)
+        const seen = collectIndexes(tail)
+        await until(() => tail.caughtUp)
+        await wal.append('2', { key: 'b' })
+        wal.submit('3', { key: 'a' })
+        wal.submit('4', { key: 'b' })
+        await wal.close()
+        expect(await seen).toContain(3)
+      })
+
+      test('never ends it before the final commits if it has just started', async () => {
+        const wal = await createFixture().open()
+        const outcome = collectIndexes(wal.tail(selection)).catch(error => error.code)
+        wal.submit('1', { key: 'a' })
+        await wal.close()
+        expect([[1], 'WAL_CLOSED']).toContainEqual(await outcome)
+      })
+    })
+
+    const discards: Record<string, { data: string }[]> = { 'an entry': [{ data: 'lost' }] }
+    // The full disk of the JetStream fixture still takes a sequence.
+    if (createFixture.hasFiles !== false) discards["a producer's sequence"] = []
+    describe.each(Object.entries(discards))('that has discarded %s', (_name, entries) => {
+      test.each(['during', 'after'])('rejects the waits that begin %s it', async when => {
+        const fixture = createFixture()
+        const wal = await fixture.open()
+        await wal.append('stored', { producer: { id: 'source', sequence: 1 } })
+        fixture.setDisk('full')
+        const sink = wal.writable({ input: 'batch' })
+        sink.write({ entries, producer: { id: 'source', sequence: 2 } })
+        await until(() => wal.status === 'paused')
+
+        const closing = wal.close()
+        if (when === 'after') await closing
+        const waits = [finished(sink.end()), wal.sync(), wal.waitForCommit(2), new StoreLog(wal).sync()]
+        expect(await Promise.allSettled(waits)).toMatchObject(waits.map(() => ({ status: 'rejected' })))
+        await closing
+      })
+    })
+
     fileTest('settles every pending call and leaves a clean log', async () => {
       for (let delay = 0; delay < 25; delay++) {
         const fixture = createFixture()
@@ -191,6 +252,10 @@ export function closeSuite(createFixture: SimulatedFixtureFactory): void {
       await until(() => open.files === 0)
     })
   })
+}
+
+function hasKeyA({ key }: { key?: string | undefined }): boolean {
+  return key === 'a'
 }
 
 function countOpenFiles({ fs }: SimulatedFixture): { files: number } {

@@ -8,6 +8,7 @@ import { COMPRESSION } from './tables/compression.js'
 import { CONSUMERS } from './tables/consumers.js'
 import { DELIVERY } from './tables/delivery.js'
 import { ERASURE } from './tables/erasure.js'
+import { FALSE_SUCCESS } from './tables/false-success.js'
 import { FAST_ROUTES } from './tables/fast-routes.js'
 import { FILE_SYSTEM } from './tables/file-system.js'
 import { INTEGRITY } from './tables/integrity.js'
@@ -37,6 +38,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...DELIVERY,
   ...ERASURE,
   ...INTEGRITY,
+  ...FALSE_SUCCESS,
   ...FAST_ROUTES,
   ...FILE_SYSTEM,
   ...INVARIANTS,

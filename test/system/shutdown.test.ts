@@ -1,0 +1,75 @@
+/* close() must not make unfinished work look complete. contract/close-suite.ts has the cases that every writer shares. */
+import { rmSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { finished } from 'node:stream/promises'
+import { lastValueFrom } from 'rxjs'
+import { expect, onTestFinished, test } from 'vitest'
+import { text } from '../../src/codec/encodings/encoding.js'
+import { followWal } from '../../src/file-log/follow.js'
+import { followFiles } from '../../src/files/follow.js'
+import { observe } from '../../src/streams/rxjs/observe.js'
+import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { deferred } from '../../src/util/waiters.js'
+import { openLog } from '../helpers/open-log.js'
+import { CAN_SHARE } from '../helpers/platform.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
+import { rejection, until, walError } from '../helpers/waiting.js'
+import { sharedFixture } from '../shared/helpers.js'
+
+const retention = { maxBytes: 256 << 10, holdForConsumers: ['sink'] }
+const LINE = 'x'.repeat(10_000)
+
+test.each([{}, { key: 'a' }, { keyPrefix: 'a' }])(
+  'closing a follower fails only the tail of %j that is behind',
+  async selection => {
+    const fileSystem = new SimulatedFileSystem()
+    const wal = await openLog(fileSystem)
+    for (const key of ['a', 'b']) await wal.append('entry', { key })
+    await wal.close()
+
+    const follower = await followWal('/log', { fileSystem, encoding: text() })
+    const [current, behind] = [follower.tail(selection), follower.tail(selection)]
+    const reading = current.toArray()
+    await until(() => current.caughtUp)
+    await follower.close()
+    await Promise.all([reading, walError(behind.toArray(), 'WAL_CLOSED')])
+  },
+)
+
+test('of the readers that are behind, observe() fails, a feed ends and a consumer resolves', async () => {
+  const wal = await openLog(undefined, { rotation: { maxEntries: 1 } })
+  for (let n = 0; n < 20; n++) await wal.append(LINE)
+  const closed = deferred<void>()
+  const observing = lastValueFrom(observe(wal, { project: () => closed.promise }))
+  const feed = wal.readable({ as: 'sse', from: 'start' })
+  const running = wal.consumer('sink').run(() => until(() => wal.status === 'closed'))
+
+  await Promise.all([walError(observing, 'WAL_CLOSED'), running, wal.close().then(closed.resolve)])
+  await finished(feed.resume())
+})
+
+test('followFiles() with once rejects if close() discards its lines', async () => {
+  const folder = tempDirectory('discarded')
+  onTestFinished(() => rmSync(folder, { recursive: true }))
+  writeFileSync(join(folder, 'app.log'), `${LINE}\n`)
+
+  const fs = new SimulatedFileSystem()
+  const wal = await openLog(fs)
+  fs.failNth(1, {
+    error: 'ENOSPC',
+    filter: ({ kind, path }) => kind === 'write' && path.endsWith('.wal'),
+    sticky: true,
+  })
+  const outcome = rejection(followFiles(wal, folder, { name: 'app', match: /log/, once: true }))
+  await until(() => wal.status === 'paused')
+  await wal.close()
+  expect(await outcome).toMatchObject({ code: expect.stringMatching(/^WAL_(NO_SPACE|CLOSED)$/) })
+})
+
+test.runIf(CAN_SHARE)('a stream into a full shared log fails if it ends during close()', async () => {
+  const wal = await sharedFixture().share({ retention })
+  const sink = wal.writable()
+  for (let n = 0; n < 60; n++) sink.write(LINE)
+  await until(() => wal.status === 'paused')
+  await Promise.all([wal.close(), rejection(finished(sink.end()))])
+})
