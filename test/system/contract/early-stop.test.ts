@@ -82,8 +82,20 @@ const RUN = { onClose: 'resolves', onAbort: 'resolves' } as const
 const READ = { onClose: 'resolves', onAbort: 'aborted' } as const
 const WAIT = { onClose: 'WAL_CLOSED', onAbort: 'aborted' } as const
 
-async function drain(items: AsyncIterable<unknown>): Promise<void> {
-  for await (const _ of items);
+async function drain(items: AsyncIterable<unknown>, onItem = ignore): Promise<void> {
+  for await (const _ of items) onItem()
+}
+
+/** Resolves if a tail ends with all three entries, or fails with WAL_CLOSED before it has them. */
+async function allOrClosed(read: (onEntry: () => void) => Promise<unknown>): Promise<void> {
+  let count = 0
+  try {
+    await read(() => count++)
+  } catch (error) {
+    if (count < 3 && outcomeOf(error) === 'WAL_CLOSED') return
+    throw error
+  }
+  expect(count).toBe(3)
 }
 
 const completion = (observable: Observable<unknown>) => lastValueFrom(observable, { defaultValue: undefined })
@@ -130,7 +142,7 @@ const CALLS: Call<Wal<string>>[] = [
     prepare:
       ({ wal, signal }) =>
       () =>
-        drain(wal.tail({ signal })),
+        allOrClosed(onEntry => drain(wal.tail({ signal }), onEntry)),
   },
   {
     name: 'tail() of a key',
@@ -138,7 +150,7 @@ const CALLS: Call<Wal<string>>[] = [
     prepare:
       ({ wal, signal }) =>
       () =>
-        drain(wal.tail({ key: 'k', signal })),
+        allOrClosed(onEntry => drain(wal.tail({ key: 'k', signal }), onEntry)),
   },
   {
     name: 'readable()',
@@ -146,7 +158,7 @@ const CALLS: Call<Wal<string>>[] = [
     prepare:
       ({ wal, signal }) =>
       () =>
-        finished((wal.readable({ signal }) as Readable).resume()),
+        allOrClosed(onEntry => finished((wal.readable({ signal }) as Readable).on('data', onEntry))),
   },
   {
     name: 'observe()',
@@ -154,7 +166,7 @@ const CALLS: Call<Wal<string>>[] = [
     prepare:
       ({ wal, signal }) =>
       () =>
-        completion(observe(wal, { signal })),
+        allOrClosed(onEntry => observe(wal, { signal }).forEach(onEntry)),
   },
   {
     name: 'chunks() of a consumer',
