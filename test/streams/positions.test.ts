@@ -6,8 +6,9 @@ import { internalsOf } from '../../src/core/internals.js'
 import { followWal, openWal, text } from '../../src/index.js'
 import { consume } from '../../src/streams/rxjs/index.js'
 import type { SimulatedFileSystem } from '../../src/testing/index.js'
+import { deferred } from '../../src/util/waiters.js'
 import { fill, open, runUntil } from '../consumers/helpers.js'
-import { until, walError } from '../helpers/waiting.js'
+import { walError } from '../helpers/waiting.js'
 import { expectResume, REPLACED } from '../system/contract/resume-suite.js'
 
 const KEYED = { key: 'a' }
@@ -27,14 +28,22 @@ describe('a position on a follower', () => {
     const follower = await follow(wal.directory, fs)
     await wal.truncateAfter(1)
     await wal.appendBatch(['new 2', '3'], KEYED)
-    const catchUp = vi.spyOn(internalsOf(follower)!.log.follower as Required<Follower>, 'catchUp')
-    return { wal, follower, catchUp, position: await wal.entryId(2) }
+
+    // A read polls the writer a fixed number of times before it calls catchUp(), so no deadline fits every machine.
+    const called = deferred<void>()
+    const backend = internalsOf(follower)!.log.follower as Required<Follower>
+    const original = backend.catchUp.bind(backend)
+    const catchUp = vi.spyOn(backend, 'catchUp').mockImplementation(signal => {
+      called.resolve()
+      return original(signal)
+    })
+    return { wal, follower, catchUp, catchingUp: called.promise, position: await wal.entryId(2) }
   }
 
   it('waits for an entry of a new epoch that the writer has not synced yet', async () => {
-    const { wal, follower, catchUp, position } = await lagging()
+    const { wal, follower, catchingUp, position } = await lagging()
     const read = expectResume(follower, position, [3], '/own')
-    await Promise.all([read, until(() => catchUp.mock.calls.length > 0).then(() => wal.sync())])
+    await Promise.all([read, catchingUp.then(() => wal.sync())])
   })
 
   it('is not reported as lost if the follower cannot catch up', async () => {
@@ -58,12 +67,12 @@ describe('a position on a follower', () => {
   })
 
   it.each(['tail', 'event stream'])('stops polling the writer once its %s is aborted', async reader => {
-    const { follower, catchUp, position } = await lagging()
+    const { follower, catchUp, catchingUp, position } = await lagging()
     const stop = new AbortController()
     const options = { from: { position }, signal: stop.signal }
     const reading = reader === 'tail' ? follower.tail(options) : follower.readable({ ...options, as: 'sse' })
     const aborted = expect(reading.toArray()).rejects.toMatchObject({ name: 'AbortError' })
-    await until(() => catchUp.mock.calls.length > 0)
+    await catchingUp
     stop.abort()
     await aborted
     await expect(catchUp.mock.results[0]!.value).rejects.toMatchObject({ name: 'AbortError' })
