@@ -33,8 +33,7 @@ function start(program: string, cwd: string, argument: string) {
     errors += text
     process.stderr.write(text)
   })
-  // A kill can tear a write.
-  onTestFinished(() => expect(warningsIn(errors).filter(line => !line.includes('torn write'))).toEqual([]))
+  onTestFinished(() => expect(warningsIn(errors)).toEqual([]))
   return killer(child)
 }
 

@@ -13,6 +13,7 @@ import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { sample } from '../docs/programs.js'
 import { isGzip } from '../helpers/compressed.js'
 import { requireTools } from '../helpers/machine.js'
+import { withoutChanceWarnings } from '../helpers/printed.js'
 import { fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { IS_SOAK } from '../helpers/tier.js'
@@ -103,7 +104,7 @@ async function startService(script = scripts['node:http']) {
     reload: () => pm2('reload', app.name),
     restarts: async () => JSON.parse(await pm2('jlist')).map((worker: never) => worker['pm2_env']['restart_time']),
     // A slow fsync depends on the machine's load.
-    errors: () => readFileSync(join(cwd, 'errors'), 'utf8').replace(/^\{[^}]*\} slow fsync\n/gm, ''),
+    errors: () => withoutChanceWarnings(readFileSync(join(cwd, 'errors'), 'utf8')),
     stored: () =>
       readdirSync(join(cwd, 'customers'), { withFileTypes: true })
         .filter(file => file.isFile())

@@ -6,7 +6,7 @@ import { stripVTControlCharacters } from 'node:util'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { json, openWal } from 'walrus-wal'
 import { HAS_SQLITE } from '../helpers/platform.js'
-import { missingLines, warningsIn, withoutSlowSyncs } from '../helpers/printed.js'
+import { missingLines, warningsIn } from '../helpers/printed.js'
 import { runNode } from '../helpers/process.js'
 import { fromRoot, projectRoot } from '../helpers/project.js'
 import { projectFiles, readProjectFile } from '../helpers/project-files.js'
@@ -50,7 +50,7 @@ beforeAll(async () => {
 async function run(name: string, cwd: string, ...args: string[]): Promise<string> {
   const { ended, output } = await runNode([join(compiled, `${name}.js`), ...args], { cwd, timeoutMs: 100_000 })
   if (ended !== 0) throw new Error(`${name} ended with ${ended}: ${output}`)
-  return withoutSlowSyncs(stripVTControlCharacters(output))
+  return stripVTControlCharacters(output)
 }
 
 /** Runs a program twice, and then restores its log to the state after the first run. */

@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { Admin, Producer, stringSerializers } from '@platformatic/kafka'
 import { afterAll, afterEach, beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { followWal, openWal } from 'walrus-wal'
+import { withoutChanceWarnings } from '../helpers/printed.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { compileExamples } from './compile.js'
 import { type KafkaServer, startKafka } from './kafka-server.js'
@@ -93,7 +94,10 @@ function startBridge() {
   child.stderr.on('data', chunk => {
     stderr += chunk
   })
-  const exited = once(child, 'close').then(([code, signal]) => ({ status: code ?? signal, stderr }))
+  const exited = once(child, 'close').then(([code, signal]) => ({
+    status: code ?? signal,
+    stderr: withoutChanceWarnings(stderr),
+  }))
   return {
     child,
     exited,

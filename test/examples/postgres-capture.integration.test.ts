@@ -7,6 +7,7 @@ import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { json, openWal } from 'walrus-wal'
 import type { Change } from '../../examples/exactly-once-ingestion/postgres-capture.js'
+import { withoutChanceWarnings } from '../helpers/printed.js'
 import { fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { compileExamples } from './compile.js'
@@ -63,7 +64,10 @@ async function startCapture(path = program) {
   child.stderr.on('data', chunk => {
     stderr += chunk
   })
-  const exited = once(child, 'close').then(([code, signal]) => ({ status: code ?? signal, stderr }))
+  const exited = once(child, 'close').then(([code, signal]) => ({
+    status: code ?? signal,
+    stderr: withoutChanceWarnings(stderr),
+  }))
   return { child, exited, lines: createInterface(child.stdout) }
 }
 

@@ -19,12 +19,15 @@ function patternOf(text: string): RegExp {
   return new RegExp(`, ${literal.join('.*')}, `)
 }
 
-/** A busy machine causes this warning in any program. Node.js adds its hint to the first warning of a process. */
-export function withoutSlowSyncs(output: string): string {
-  return output.replace(/^.*WalrusWarning: slow fsync.*\n(\(Use .*\n)?/gm, '')
+/**
+ * Removes the warnings that any program gets by chance, from a busy disk or from a kill in the middle of a write. Node.js
+ * adds its hint to the first warning of a process.
+ */
+export function withoutChanceWarnings(output: string): string {
+  return output.replace(/\(node:\d+\) WalrusWarning: (slow fsync|discarded a torn write).*\n(\(Use .*\n)?/g, '')
 }
 
 /** The process warnings of this package in a program's output. */
 export function warningsIn(output: string): string[] {
-  return withoutSlowSyncs(output).match(/(?<=WalrusWarning: ).*/g) ?? []
+  return withoutChanceWarnings(output).match(/(?<=WalrusWarning: ).*/g) ?? []
 }

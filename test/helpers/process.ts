@@ -1,11 +1,12 @@
 import { spawn } from 'node:child_process'
 import { rmSync } from 'node:fs'
+import { withoutChanceWarnings } from './printed.js'
 import { tempDirectory } from './temp-directory.js'
 
 export interface Outcome {
   /** Exit code, or the signal that ended the process. */
   ended: number | NodeJS.Signals | null
-  /** Interleaved stdout and stderr. */
+  /** Interleaved stdout and stderr, without the warnings that depend on chance. */
   output: string
 }
 
@@ -26,7 +27,7 @@ export function runNode(args: readonly string[], options: { cwd: string; timeout
   }
   return new Promise((resolve, reject) => {
     child.once('error', reject)
-    child.once('close', (code, signal) => resolve({ ended: code ?? signal, output }))
+    child.once('close', (code, signal) => resolve({ ended: code ?? signal, output: withoutChanceWarnings(output) }))
   })
 }
 

@@ -98,7 +98,11 @@ function reads(filters: object, encoding?: Encoding<unknown>): Routes {
     "a concurrent run() with 'skip'": run({ concurrency: 2, onError: 'skip' }),
     'consume()': async () => lastValueFrom(consume(await log(), 'c', forbidden, { ...filters, onError: 'skip' })),
     'forwardToHttp()': async () =>
-      forwardToHttp((await log()).consumer('c', filters), { url: forbidden as never, deadLetter: forbidden as never }),
+      forwardToHttp((await log()).consumer('c', filters), {
+        url: 'http://127.0.0.1:1',
+        body: forbidden as never,
+        deadLetter: forbidden as never,
+      }),
     'process() with onError': async () =>
       (await newStore()).process(await log(), 'c', forbidden, { ...filters, onError: forbidden }),
   }
