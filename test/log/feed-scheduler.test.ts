@@ -35,9 +35,9 @@ async function overload(chunkMs: number, otherMs: number) {
 }
 
 it.each([
-  { chunkMs: 0.125, otherMs: 0, shareMs: 0.25 },
-  { chunkMs: 0.125, otherMs: 2, shareMs: 2 },
-  { chunkMs: 5, otherMs: 1, shareMs: 1 },
+  { chunkMs: 0.125, otherMs: 0, shareMs: 0.1 },
+  { chunkMs: 0.125, otherMs: 2, shareMs: 0.5 },
+  { chunkMs: 5, otherMs: 4, shareMs: 1 },
   { chunkMs: 1, otherMs: 50, shareMs: 10 },
 ])('shares $shareMs ms a turn evenly, beside $otherMs ms of other work', async ({ chunkMs, otherMs, shareMs }) => {
   const { msPerTurn, chunks } = await overload(chunkMs, otherMs)

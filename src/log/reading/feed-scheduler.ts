@@ -4,8 +4,10 @@ import type { ReaderScheduler, ScheduledReader } from './reader-scheduler.js'
 /** Up to this many busy feeds of a group run without a limit, so that they keep up with a bulk load. */
 export const MAX_UNLIMITED_FEEDS = 16
 
-/** About the cost of one request. An idle turn takes microseconds, so feeds get nearly all the time of an idle process. */
-const MIN_SHARE_MS = 0.25
+/** Well below 1, because the feeds' own disk reads and garbage collection count as other work. */
+const SHARE_OF_OTHER_WORK = 1 / 4
+/** An idle turn takes microseconds, so feeds get nearly all the time of an idle process. */
+const MIN_SHARE_MS = 0.1
 const MAX_SHARE_MS = 10
 /** If the process is suspended during a chunk, the feeds must not rest for as long again. */
 const MAX_EXCESS_MS = 100
@@ -15,9 +17,9 @@ const MAX_EXCESS_MS = 100
  * connection in each turn of the event loop. If each commit went to every feed at once, requests would wait in the
  * kernel, where group commit cannot combine them, and each would pay for a write to every feed.
  *
- * So the feeds wait in one queue, and read one chunk each. In every turn, the queue gets as much time as the rest of the
- * process has just used. A chunk cannot be interrupted, so any excess is deducted from the following turns. A feed waits
- * before it reads, so it holds no chunk meanwhile, and then gets the commits that it has missed together.
+ * So the feeds wait in one queue, and read one chunk each. In every turn, the queue gets a share of the time that the
+ * rest of the process has just used. A chunk cannot be interrupted, so any excess is deducted from the following turns.
+ * A feed waits before it reads, and then gets the commits that it has missed together.
  */
 export class FeedScheduler {
   readonly #unlimited: ReaderScheduler
@@ -57,7 +59,7 @@ export class FeedScheduler {
       const yieldedAt = this.#now()
       await nextTurn()
       const startedAt = this.#now()
-      const shareMs = Math.min(Math.max(startedAt - yieldedAt, MIN_SHARE_MS), MAX_SHARE_MS)
+      const shareMs = Math.min(Math.max((startedAt - yieldedAt) * SHARE_OF_OTHER_WORK, MIN_SHARE_MS), MAX_SHARE_MS)
       const deadline = startedAt + shareMs - excessMs
 
       await this.#serveUntil(deadline)
