@@ -55,3 +55,11 @@ it('delays a feed only while many others of its group are busy', async () => {
   await until(() => runs === MAX_UNLIMITED_FEEDS + 2)
   expect(isDelayed('a')).toBe(false)
 })
+
+it('counts a feed only in its latest group', () => {
+  const scheduler = new FeedScheduler(new ReaderScheduler())
+  for (let i = 0; i < 2 * MAX_UNLIMITED_FEEDS; i++) {
+    const feed = { run() {} }
+    expect([scheduler.schedule(feed, 'backlog'), scheduler.schedule(feed, `prefix ${i}`)]).toEqual([false, false])
+  }
+})

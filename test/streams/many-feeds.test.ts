@@ -88,11 +88,19 @@ it('keeps the limit of the tail cache while feeds wait for their turn', async ()
   expect(keptFrom).toBeGreaterThan(1)
 })
 
-it('does not delay feeds that have different prefixes', async () => {
-  const { wal, feeds } = await setUp(n => ({ keyPrefix: `${n}/` }))
-  await wal.appendEntries(range(1, FEEDS).map(n => ({ key: `${n}/a`, data: 'x' })))
+it('delays feeds that have different prefixes only while they read their backlog', async () => {
+  const wal = track(await openLog())
+  const appendForEach = () => wal.appendEntries(range(1, FEEDS).map(n => ({ key: `${n}/a`, data: 'x' })))
+  await appendForEach()
+  const feeds = range(1, FEEDS).map(n => openFeed(wal, { keyPrefix: `${n}/` }))
+  const count = () => feeds.flatMap(({ received }) => received).length
+  await until(() => count() > 0)
+  expect(count()).toBeLessThan(FEEDS / 2)
+
+  await until(() => count() === FEEDS)
+  await appendForEach()
   await turns(1)
-  expect(feeds.flatMap(({ received }) => received)).toHaveLength(FEEDS)
+  expect(count()).toBe(2 * FEEDS)
 })
 
 it('sends each commit of a bulk load at once to a lone feed, beside idle feeds and stalled clients', async () => {

@@ -24,11 +24,11 @@ const MAX_EXCESS_MS = 100
 export class FeedScheduler {
   readonly #unlimited: ReaderScheduler
   readonly #now: () => number
-  /** By group, the feeds that are queued or have run in this turn. Idle feeds and stalled clients do not count. */
-  readonly #busy = new Map<string, Set<ScheduledReader>>()
-  /** Both of these map a feed to its group. */
-  readonly #queued = new Map<ScheduledReader, string>()
-  readonly #served = new Map<ScheduledReader, string>()
+  /** The feeds that are queued or have run in this turn, with their groups. Idle feeds and stalled clients are not busy. */
+  readonly #busy = new Map<ScheduledReader, string>()
+  readonly #busyCounts = new Map<string, number>()
+  readonly #queued = new Set<ScheduledReader>()
+  readonly #served = new Set<ScheduledReader>()
   #isRunning = false
 
   constructor(unlimited: ReaderScheduler, now = monotonic) {
@@ -38,14 +38,16 @@ export class FeedScheduler {
 
   /** Queues a feed that has entries to read. It never runs synchronously. Returns whether it must wait for its turn. */
   schedule(feed: ScheduledReader, group: string): boolean {
-    const busy = this.#busy.get(group) ?? new Set()
-    this.#busy.set(group, busy.add(feed))
+    this.#forget(feed) // It may have been in another group.
+    const count = (this.#busyCounts.get(group) ?? 0) + 1
+    this.#busyCounts.set(group, count)
+    this.#busy.set(feed, group)
 
-    const mustWait = busy.size > MAX_UNLIMITED_FEEDS
+    const mustWait = count > MAX_UNLIMITED_FEEDS
     if (mustWait) {
-      this.#queued.set(feed, group)
+      this.#queued.add(feed)
     } else {
-      this.#served.set(feed, group)
+      this.#served.add(feed)
       this.#unlimited.schedule(feed)
     }
     if (!this.#isRunning) void this.#runTurns()
@@ -64,29 +66,30 @@ export class FeedScheduler {
 
       await this.#serveUntil(deadline)
       excessMs = Math.min(Math.max(this.#now() - deadline, 0), MAX_EXCESS_MS)
-      this.#forgetServed()
+
+      for (const feed of this.#served) if (!this.#queued.has(feed)) this.#forget(feed)
+      this.#served.clear()
     }
     this.#isRunning = false
   }
 
   async #serveUntil(deadline: number): Promise<void> {
-    for (const [feed, group] of this.#queued) {
+    for (const feed of this.#queued) {
       if (this.#now() >= deadline) return
       this.#queued.delete(feed)
-      this.#served.set(feed, group)
+      this.#served.add(feed)
       feed.run()
       // Most of the cost is in the microtasks and ticks that format the chunk and write it to the socket.
       await new Promise(resolve => nextTick(resolve))
     }
   }
 
-  #forgetServed(): void {
-    for (const [feed, group] of this.#served) {
-      if (this.#queued.has(feed)) continue
-      const busy = this.#busy.get(group)!
-      busy.delete(feed)
-      if (busy.size === 0) this.#busy.delete(group)
-    }
-    this.#served.clear()
+  #forget(feed: ScheduledReader): void {
+    const group = this.#busy.get(feed)
+    if (group === undefined) return
+    this.#busy.delete(feed)
+    const count = this.#busyCounts.get(group)! - 1
+    if (count === 0) this.#busyCounts.delete(group)
+    else this.#busyCounts.set(group, count)
   }
 }
