@@ -70,10 +70,7 @@ describe('store.backup()', () => {
     await expect(aborted).rejects.toThrow('stopped')
     input.backup = () => Promise.reject(new TypeError('failed'))
     await expect(store.backup('/copy')).rejects.toThrow('failed')
-    // The simulated disk cannot remove directories.
-    const left = (await disk.list('/')).filter(name => name !== 'live')
-    expect(left).toEqual([expect.stringMatching(/\.tmp$/), expect.stringMatching(/\.tmp$/)])
-    expect(await disk.list(`/${left[0]}/changelog`).catch(() => [])).not.toContain('manifest')
+    expect(await disk.list('/')).toEqual(['live'])
     await store.update(increment)
   })
 
