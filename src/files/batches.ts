@@ -1,4 +1,4 @@
-/* Cuts the new lines of a file into batches that fit in the log. Each batch ends at the end of a line. */
+/* Cuts the new lines of a file into batches that fit in the log. Each batch ends at the end of a line or record. */
 import type { Log, SizeLimits } from '../core/backend.js'
 import { refusePromise } from '../core/callbacks.js'
 import { metadataBytes } from '../core/entry.js'
@@ -7,8 +7,8 @@ import { nextTurn, TIME_SLICE_MS } from '../util/timers.js'
 import { type Block, readBlocks } from './blocks.js'
 import type { Content } from './content.js'
 import type { Progress } from './fingerprint.js'
-import { type EncodedEntry, LineConverter, locatedError, splitRecords } from './lines.js'
-import { readRecords } from './records.js'
+import { type EncodedEntry, LineConverter, locatedError, type Section } from './lines.js'
+import { RecordSplitter } from './records.js'
 import type { FollowFilesOptions } from './types.js'
 
 /** Stands for the framing of an entry. */
@@ -30,7 +30,8 @@ export interface Reading extends Pick<FollowFilesOptions, 'parse' | 'onInvalid' 
   readonly path: string
   /** Whether a last line without a newline counts. */
   readonly keepsRest: boolean
-  readonly isSettled: boolean
+  /** Whether the last record is complete. */
+  readonly hasEnded: boolean
 }
 
 /** Yields the lines after `from`. Without `onInvalid`, it yields those before an invalid line, and then throws. */
@@ -39,19 +40,22 @@ export async function* readBatches(content: Content, from: Progress, reading: Re
   const converter = new LineConverter(log, reading.parse, path, from.offset === 0)
   const batch = new OpenBatch(from.offset)
   const maxBytes = batchLimit(log.sizeLimits)
+  const records = recordStart && new RecordSplitter(recordStart, from)
 
-  for await (const block of recordStart ? readRecords(content, from, recordStart, reading) : readBlocks(content, from)) {
-    const { start, bytes, bounds } = block
+  for await (const block of readBlocks(content, from)) {
     batch.zerosAt ??= block.zerosAt
-    const takesRest = reading.keepsRest && start + bytes.length === content.size && bytes.at(-1) !== 0x0a
-    const offsetOf = bounds ? (number: number) => bounds[number]! : lineOffsets(block, batch.start)
+    const isLast = block.start + block.bytes.length === content.size
+    const takesRest = isLast && reading.keepsRest && block.bytes.at(-1) !== 0x0a
+    const section = records
+      ? records.split(block, takesRest, isLast && reading.hasEnded)
+      : splitLines(converter, block, takesRest, batch.start)
+    const { offsetOf } = section
     let sliceEnd = clock.monotonic() + TIME_SLICE_MS
 
-    for (const { number, value } of bounds ? splitRecords(bytes, bounds) : converter.split(bytes, takesRest)) {
-      if (number === 0 && block.hasLateNewline) continue
+    for (const { number, value } of section.lines) {
       // A slow callback must neither block the event loop for a whole block, nor delay an abort.
       if ((typeof value === 'string' || 'error' in value) && clock.monotonic() > sliceEnd) {
-        yield* batch.close(block, offsetOf(number))
+        yield* batch.close(section, offsetOf(number))
         await nextTurn()
         sliceEnd = clock.monotonic() + TIME_SLICE_MS
       }
@@ -62,21 +66,20 @@ export async function* readBatches(content: Content, from: Progress, reading: Re
         const offset = offsetOf(number)
         const error = locatedError(result, path, offset)
         if (onInvalid === undefined) {
-          yield* batch.close(block, offset)
+          yield* batch.close(section, offset)
           throw error
         }
         refusePromise('onInvalid', onInvalid(error, result.bytes, { path, offset }))
         batch.invalidLines++
       } else {
         const size = result.data.length + ENTRY_OVERHEAD_BYTES + (typeof value === 'string' ? metadataBytes(result) : 0)
-        if (batch.bytes + size > maxBytes) yield* batch.close(block, offsetOf(number))
+        if (batch.bytes + size > maxBytes) yield* batch.close(section, offsetOf(number))
         batch.entries.push(result)
         batch.bytes += size
       }
     }
 
-    const completeBytes = takesRest ? bytes.length : bytes.lastIndexOf(0x0a) + 1
-    if (completeBytes > 0) yield* batch.close(block, start + completeBytes)
+    yield* batch.close(section, section.end)
   }
 }
 
@@ -93,13 +96,13 @@ class OpenBatch {
   }
 
   /** Returns the lines before `offset` as a batch, if there are any, and begins the next batch there. */
-  close(block: Block, offset: number): Batch[] {
+  close(section: Section, offset: number): Batch[] {
     if (offset === this.start) return []
     const { entries, bytes, invalidLines } = this
     const zerosAt = this.zerosAt !== undefined && this.zerosAt < offset ? this.zerosAt : undefined
     if (zerosAt !== undefined) this.zerosAt = undefined
     Object.assign(this, { start: offset, entries: [], bytes: 0, invalidLines: 0 })
-    return [{ ...block.progressAt(offset), entries, bytes, invalidLines, zerosAt }]
+    return [{ ...section.progressAt(offset), entries, bytes, invalidLines, zerosAt }]
   }
 }
 
@@ -108,15 +111,18 @@ export function batchLimit({ maxBatchBytes, retention }: SizeLimits): number {
   return Math.min(maxBatchBytes / 2, (retention?.maxBytes ?? Infinity) / 16)
 }
 
-/**
- * Returns a function that gives the offset of a line, for numbers that never decrease. The block's first line begins at
- * `firstOffset`, which can be in an earlier block.
- */
-function lineOffsets({ start, bytes }: Block, firstOffset: number): (number: number) => number {
+/** The block's first line begins at `firstOffset`, which can be in an earlier block. */
+function splitLines(converter: LineConverter, block: Block, takesRest: boolean, firstOffset: number): Section {
+  const { start, bytes, progressAt } = block
+  const lines = converter.split(bytes, takesRest)
+  if (block.hasLateNewline && lines[0]?.number === 0) lines.shift()
+
   let line = 0
   let at = 0
-  return number => {
+  function offsetOf(number: number): number {
     for (; line < number; line++) at = bytes.indexOf(0x0a, at) + 1
     return number === 0 ? firstOffset : start + at
   }
+  const completeBytes = takesRest ? bytes.length : bytes.lastIndexOf(0x0a) + 1
+  return { lines, offsetOf, end: completeBytes > 0 ? start + completeBytes : firstOffset, progressAt }
 }

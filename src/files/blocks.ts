@@ -14,8 +14,6 @@ export interface Block {
   readonly zerosAt: number | undefined
   /** Whether it begins with the newline of a line that was stored without one. */
   readonly hasLateNewline: boolean
-  /** With `recordStart`, the offset of each record, and that of the block's end. */
-  readonly bounds?: readonly number[]
   /** `offset` must be within the block, or at its end. */
   progressAt(offset: number): Progress
 }

@@ -1,6 +1,7 @@
 /* The reasons for which a file is not read to its end, and what to tell the user about each. */
 import { reasonOf } from '../core/errors.js'
 import { escapeControls } from '../util/printable.js'
+import { MAX_LINE_BYTES } from './lines.js'
 import { IncompleteFile } from './open-file.js'
 import { MAX_FILES, type Position } from './positions.js'
 import type { UnreadFile } from './types.js'
@@ -16,6 +17,8 @@ export interface Doubt {
   readonly outlastsWrites?: boolean
   /** Set for a copy of which only the first lines were compared. If it vanishes, it may take new lines with it. */
   readonly isGuess?: boolean
+  /** Set for a copy that a rotation explains, which is no cause for a warning. */
+  readonly isRoutine?: boolean
 }
 
 export function noRoom(otherNames: readonly string[]): Doubt {
@@ -29,7 +32,15 @@ export function noRoom(otherNames: readonly string[]): Doubt {
 }
 
 export function unterminated(bytes: number): Doubt {
-  return { reason: 'unterminated', detail: `Its last ${bytes} bytes have no newline, or are a record that may still grow` }
+  return { reason: 'unterminated', detail: `Its last ${bytes} bytes have no newline` }
+}
+
+export function openRecord(bytes: number): Doubt {
+  const detail = `Its last ${bytes} bytes are a record that may still grow`
+  if (bytes <= MAX_LINE_BYTES) return { reason: 'unterminated', detail }
+  // If the file never settles, nothing else would show that the pattern is wrong.
+  const remedy = 'Check that recordStart matches the first line of each record'
+  return { reason: 'unterminated', detail, remedy, outlastsWrites: true }
 }
 
 export function copyOf(position: Position): Doubt {
@@ -48,12 +59,15 @@ export function duplicateOf(position: Position, path: string): Doubt {
 
 export function editOf(position: Position): Doubt {
   const detail = `It resembles a file that was stored up to byte ${position.offset} and is gone, but it does not continue that file`
-  const remedy = "If it was edited, undo that. If all of its lines are new, set edited: 'store'"
+  const remedy =
+    "If all of its lines are new, set edited: 'store'. If it was edited or has lost its end, let its writer close it, copy only the lines that are not stored to a new file, and keep this one out of the folder or of match"
   return { reason: 'edited', detail, remedy, position, outlastsWrites: true }
 }
 
-export function unreadable(error: unknown): Doubt {
-  const remedy = 'Make it readable, or move it out of the folder if you do not need its lines'
+export function unreadable(
+  error: unknown,
+  remedy = 'Make it readable, or move it out of the folder if you do not need its lines',
+): Doubt {
   return { reason: 'unreadable', detail: reasonOf(error), remedy, outlastsWrites: !(error instanceof IncompleteFile) }
 }
 

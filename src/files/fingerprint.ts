@@ -36,6 +36,17 @@ export interface Fingerprint extends Inode, Place, Start, Progress {
   readonly gzipHash: string
 }
 
+/** Enough to recognize the first `offset` bytes of a file in another one. */
+export type Prefix = Pick<Fingerprint, 'offset' | 'head' | 'check'>
+
+/** A prefix, and the file that had it. */
+export type Known = Prefix & Inode & Place
+
+export async function prefixOf(content: Content): Promise<Prefix> {
+  const offset = content.size
+  return { offset, head: headOf(content, offset), check: checkOf(await windowOf(content, offset)) }
+}
+
 export function checkOf(window: Uint8Array): number {
   return crc32OfAll(window) & (2 ** CHECK_BITS - 1)
 }
@@ -69,7 +80,7 @@ export function hasAllMarks(marks: string): boolean {
 }
 
 /** Whether the content begins with the stored bytes, as far as their first 16 KiB and their last 1 KiB show. */
-export async function continues(content: Content, { offset, head, check }: Fingerprint): Promise<boolean> {
+export async function continues(content: Content, { offset, head, check }: Prefix): Promise<boolean> {
   if (content.size < offset || headOf(content, offset) !== head) return false
   return checkOf(await windowOf(content, offset)) === check
 }

@@ -7,10 +7,12 @@ import { closedError, onInterruption, waitForSettled } from '../streams/lifecycl
 import { abortable, onAbort } from '../util/abort.js'
 import { types } from '../util/builtins.js'
 import { type Clock, systemClock } from '../util/clock.js'
-import type { Notify } from './inventory.js'
+import type { Notify } from './context.js'
 import { Positions } from './positions.js'
 import { Scanner } from './scanner.js'
 import type { FilesReport, FollowFilesOptions } from './types.js'
+
+const DEFAULT_SETTLE_MS = 10_000
 
 const optionRules: RulesFor<FollowFilesOptions> = {
   name: {
@@ -66,10 +68,14 @@ export async function followFilesWith<In>(
   options: FollowFilesOptions<In>,
   clock: Clock,
 ): Promise<FilesReport> {
-  checkArgument('followFiles()', 'wal', wal, rules.localLog)
+  const must = 'be a log from openWal(). With shareWal(), call it in onOwner, with the log that you receive there'
+  checkArgument('followFiles()', 'wal', wal, { ...rules.localLog, must })
   checkArgument('followFiles()', 'folder', folder, rules.directory)
   checkOptions('followFiles()', options, optionRules)
-  if (options.recordStart && !options.parse) throw wrongType("The option 'recordStart' of followFiles() needs 'parse'")
+  if (options.recordStart && !options.parse)
+    throw wrongType(
+      "The option 'recordStart' of followFiles() needs 'parse'. To store each record as text, pass parse: data => ({ data })",
+    )
   const { log: readable, fileSystem, logger } = internalsOf(wal)!
   if (!canAppend(wal) || fileSystem === undefined)
     throw unsupported(
@@ -87,7 +93,8 @@ export async function followFilesWith<In>(
 
   const positions = new Positions(log, options.name, signal)
   const notify: Notify = (level, fields, message) => logger?.[level]({ log: log.name, ...fields }, message)
-  const scanner = new Scanner(folder, { log, options: { ...options }, positions, clock, signal, notify })
+  const { settleMs = DEFAULT_SETTLE_MS } = options
+  const scanner = new Scanner(folder, { log, options: { ...options }, settleMs, positions, clock, signal, notify })
   const offInterruption = onInterruption(log, error => stop.abort(error ?? closedError(log.name)))
   const offAbort = options.signal && onAbort(options.signal, () => stop.abort(aborted))
   attachedSources(wal).add(scanner)

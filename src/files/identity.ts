@@ -5,11 +5,11 @@
  * 1. A file that begins with everything stored of another one continues it.
  * 2. Under 1 KiB, equal bytes prove little. The file must also have the other's inode or name, or be gzip.
  * 3. If the other file still has all of this one's bytes, this one waits. Once it has settled, a small file is new, an
- *    equal one is a duplicate, and a shorter one is a copy.
+ *    equal one is a duplicate, and a shorter one is a copy. But X and X.gz are one file at any size.
  * 4. A file that resembles a vanished one without continuing it was edited.
  * 5. Any other file is new.
  *
- * If these do not settle a situation, return a doubt instead of adding a rule.
+ * These rules are frozen. If they do not settle a situation, return a doubt instead of adding one.
  */
 import { type Content, contentOf } from './content.js'
 import { copyOf, type Doubt, duplicateOf, editOf, startOf, unterminated } from './doubts.js'
@@ -19,13 +19,14 @@ import {
   headOf,
   type Inode,
   isSameFile,
+  type Known,
   marksOf,
   resembles,
   windowOf,
   withoutLastMark,
 } from './fingerprint.js'
-import type { Place } from './names.js'
-import { FileChanged, HEAD_BYTES, OpenFile, UnreadableFile } from './open-file.js'
+import { isGzipPair, type Place } from './names.js'
+import { FileChanged, HEAD_BYTES, ignoreUnreadable, OpenFile, UnreadableFile } from './open-file.js'
 import type { Position, Positions } from './positions.js'
 
 /** Unrelated files often share fewer bytes than this: a header, a greeting, or the same small order. */
@@ -34,6 +35,7 @@ export const PROOF_BYTES = 1024
 /** The file that is to be identified. */
 export interface Subject extends Inode, Place {
   readonly path: string
+  readonly name: string
   readonly content: Content
   /** Whether it has been unchanged for `settleMs`. */
   readonly isSettled: boolean
@@ -49,7 +51,7 @@ export type Verdict =
   /** `replaces` is the previous file of that name, if that is gone and no file continues it. */
   | { readonly kind: 'new'; readonly replaces?: Position }
 
-/** How a file compares with the one that holds a position. That is `'gone'` if it no longer has the stored bytes. */
+/** How a file compares with the one that holds a position. That is `'gone'` if it no longer has the bytes that it had. */
 type Relation = 'gone' | 'different' | 'shorter' | 'equal' | 'longer'
 
 /** Whether a file continues the position that was last read from its inode. This is the usual case, and the cheap one. */
@@ -111,13 +113,18 @@ function isCandidate(subject: Subject, marks: string, position: Position): boole
   const mayEndInLine = subject.stem === position.stem && position.offset < content.head.length
   const storedMarks = mayEndInLine ? withoutLastMark(position.marks) : position.marks
   if (!marks.startsWith(storedMarks) && !storedMarks.startsWith(marks)) return false
-  // The holder may have more to compare than what is stored of it.
-  if (provesTooLittle(subject, position) && (position.holder === undefined || content.size < PROOF_BYTES)) return false
+  // A file that is present is judged by its size, because it may have more to compare than what is stored of it.
+  const canCompareHolder = position.holder !== undefined && (content.size >= PROOF_BYTES || isPair(subject, position))
+  if (provesTooLittle(subject, position) && !canCompareHolder) return false
   return !coversHead(content, position) || headOf(content, position.offset) === position.head
 }
 
+function isPair({ path }: Subject, { holder }: Position): boolean {
+  return holder !== undefined && isGzipPair(path, holder.path)
+}
+
 /** Rule 2. */
-function provesTooLittle(subject: Subject, position: Position): boolean {
+export function provesTooLittle(subject: Subject, position: Known): boolean {
   const { content } = subject
   const hasItsName =
     subject.stem === position.stem ? !hasLostSuffix(subject, position) : subject.active?.stem === position.stem
@@ -149,20 +156,20 @@ async function matchCandidates(
     if (doubt !== undefined && content.size > position.offset && !(sharesBanner && hasAllMarks(position.marks))) break
     // Nothing truncates a rotated file, so it could only be one more twin. Opening each would take quadratic time.
     const { holder } = position
-    const isGzipPair = holder?.path.replace(/\.gz$/, '') === subject.path.replace(/\.gz$/, '')
-    if (hasTwin && holder !== undefined && position.isRotated && !isGzipPair) continue
+    if (hasTwin && holder !== undefined && position.isRotated && !isPair(subject, position)) continue
 
-    const relation = holder === undefined ? 'gone' : await compare(content, holder.path, position, signal)
+    const relation = holder === undefined ? 'gone' : await compare(subject, holder.path, position, signal)
     if (relation === 'different' || (relation === 'gone' && provesTooLittle(subject, position))) continue
+    const copy = { ...copyOf(position), isRoutine: isRotatedCopy(subject, position) }
     if (relation === 'equal' || relation === 'shorter') {
-      if (isGzipPair && subject.isSettled) return { kind: 'doubt', doubt: copyOf(position) }
+      if (isPair(subject, position) && subject.isSettled) return { kind: 'doubt', doubt: { ...copy, isRoutine: true } }
       hasTwin = true
       if (content.size < PROOF_BYTES && subject.isSettled) continue
-      doubt ??= relation === 'equal' ? duplicateOf(position, holder!.path) : copyOf(position)
+      doubt ??= relation === 'equal' ? duplicateOf(position, holder!.path) : copy
     } else if (await continues(content, position)) {
       return { kind: 'continues', position }
     } else if (isShortCopy(subject, marks, position)) {
-      doubt ??= copyOf(position)
+      doubt ??= copy
     } else if (content.size < position.offset && !subject.isSettled) {
       // It may be an upload in progress.
       doubt ??= { ...copyOf(position), isGuess: true }
@@ -193,25 +200,27 @@ export function isRotatedCopy({ content, isRotated, active }: Subject, original:
  * original continue it, and its lines would be stored twice.
  */
 async function mayBeFreshCopy({ content, isSettled, active }: Subject, signal: AbortSignal): Promise<boolean> {
-  if (active === undefined || isSettled || content.size >= PROOF_BYTES || content.gzipHash) return false
+  if (active === undefined || isSettled || content.size >= PROOF_BYTES) return false
   return withOther(active.path, signal, false, async file => {
     const { head } = await contentOf(file)
     return head.subarray(0, content.size).equals(content.head)
   })
 }
 
-function compare(content: Content, path: string, position: Position, signal: AbortSignal): Promise<Relation> {
+function compare(subject: Subject, path: string, position: Position, signal: AbortSignal): Promise<Relation> {
+  const { content } = subject
+  const sample = position.holder?.sample
   return withOther<Relation>(path, signal, 'gone', async file => {
     const other = await contentOf(file)
     const end = Math.min(content.size, other.size)
     const isEqual =
       headOf(content, end) === headOf(other, end) && (await windowOf(content, end)).equals(await windowOf(other, end))
     // This comes last, because a truncation before it would have made the files look different.
-    if (!(await continues(other, position))) return 'gone'
+    if (!(await continues(other, position)) || (sample && !(await continues(other, sample)))) return 'gone'
     if (!isEqual) return 'different'
     if (content.size === other.size) return 'equal'
     if (content.size < other.size) return 'shorter'
-    return other.size < PROOF_BYTES ? 'different' : 'longer'
+    return other.size < PROOF_BYTES && !isPair(subject, position) ? 'different' : 'longer'
   })
 }
 
@@ -227,10 +236,7 @@ async function isStillThere(position: Position, signal: AbortSignal): Promise<bo
 export async function wasReadFrom(path: string, inode: Inode, position: Position, signal: AbortSignal) {
   if (isSameFile(inode, position)) return true
   const hasItsBytes = async (file: OpenFile) => continues(await contentOf(file), position)
-  return OpenFile.use(path, signal, hasItsBytes).catch(error => {
-    if (error instanceof UnreadableFile) return false
-    throw error
-  })
+  return (await OpenFile.use(path, signal, hasItsBytes).catch(ignoreUnreadable)) === true
 }
 
 /** A file that cannot be read must not hold up the one that is being identified. */
@@ -242,7 +248,7 @@ function withOther<R>(path: string, signal: AbortSignal, ifUnreadable: R, action
   })
 }
 
-function isSmall(content: Content, position: Position): boolean {
+function isSmall(content: Content, position: Known): boolean {
   return Math.min(content.size, position.offset) < PROOF_BYTES
 }
 

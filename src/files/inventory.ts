@@ -1,23 +1,24 @@
 /* What a call knows about each listed file: its position, whether it needs a visit, and why it is not read to its end. */
 import { reasonOf } from '../core/errors.js'
 import { isMissing } from '../file-system/errno.js'
-import type { Clock } from '../util/clock.js'
+import type { Context } from './context.js'
 import { type Doubt, toUnreadFile, unreadable } from './doubts.js'
 import { type Inode, isSameFile, mayBeSameFile } from './fingerprint.js'
 import { PROOF_BYTES } from './identity.js'
 import { emptyListing, type ListedFile, type Listing, type ListingError } from './listing.js'
-import { isWithin, placeOf } from './names.js'
+import { isWithin } from './names.js'
 import type { Position, Positions } from './positions.js'
+import type { Sample } from './sample.js'
 import type { Stats } from './system.js'
 import type { UnreadFile } from './types.js'
 
 /** A lasting doubt is examined again after this many times `settleMs`, even if nothing seems to have changed. */
 const RETRY_FACTOR = 6
 
-export type Notify = (level: 'info' | 'warn', fields: object, message: string) => void
-
 export interface TrackedFile {
   readonly key: string
+  /** Its path when this call first listed it. */
+  readonly firstPath: string
   path: string
   name: string
   /** The latest that a listing or a visit has seen. */
@@ -28,82 +29,117 @@ export interface TrackedFile {
   visited: { readonly name: string; readonly stats: Stats } | undefined
   /** It stays set when another file takes the position over. See `Position.holder`. */
   position: Position | undefined
+  /** The offset of the position when it was last read from this file. */
+  storedBytes: number
+  /** Set while it has bytes that were seen but not stored. */
+  sample?: Sample | undefined
+  /** Its stats when a sample was last taken. */
+  sampledAt?: Stats
+  /** Its size when a rotation or a departure ended its last record. */
+  endedAt?: number | undefined
   /** Its size minus that of its content, as of the last visit. Negative for most gzip files. */
   overheadBytes: number
   doubt: (Doubt & { readonly since: number; readonly isLasting: boolean; retryAt: number }) | undefined
 }
 
-/** Content that has left the folder. It is lost unless another file continues its position up to `size`. */
-interface Departure {
+/** Content that has left the folder. It is lost unless the log or another file has it up to `size`. */
+export interface Departure extends Readonly<Pick<TrackedFile, 'path' | 'stats' | 'position' | 'sample'>> {
   readonly file: TrackedFile
+  /** Otherwise the file was truncated. */
+  readonly wasRemoved: boolean
   readonly size: number
-  readonly position: Position | undefined
-}
-
-interface Settings {
-  readonly settleMs: number
-  readonly once: boolean
-  readonly clock: Clock
-  readonly notify: Notify
+  /** How much of it has been found in the log or in another file. */
+  safeBytes: number
 }
 
 export class Inventory {
   listing: Listing = emptyListing()
-  vanishedFiles = 0
+  /** Those that losses.ts has not dealt with yet. */
+  readonly departures = new Set<Departure>()
   /** Whether files still waited for room after the last scan. */
   isAtLimit = false
   readonly #positions: Positions
-  readonly #settings: Settings
+  readonly #context: Context
   readonly #files = new Map<string, TrackedFile>()
-  readonly #departures = new Set<Departure>()
   #hasBirthTimes = false
   #hasListed = false
 
-  constructor(positions: Positions, settings: Settings) {
-    this.#positions = positions
-    this.#settings = settings
+  constructor(context: Context) {
+    this.#positions = context.positions
+    this.#context = context
+  }
+
+  /** In the order in which they were first listed. */
+  get files(): TrackedFile[] {
+    return Array.from(this.#files.values())
   }
 
   // ---- Listings
 
-  /** Returns whether files were added or removed. */
+  /** Returns whether files were added, removed or truncated. */
   update(listing: Listing): boolean {
     for (const [path, { error }] of listing.errors) {
       if (this.listing.errors.has(path)) continue
-      this.#settings.notify('warn', { path, detail: reasonOf(error) }, 'a path cannot be listed')
+      this.#context.notify('warn', { path, detail: reasonOf(error) }, 'a path cannot be listed')
     }
     this.listing = listing
     this.#hasBirthTimes ||= showsBirthTimes(listing)
 
-    const removed = [...this.#files.values()].filter(file => !this.isInodeOf(file, listing.files.get(file.key)?.stats))
+    const removed = this.files.filter(file => !this.isInodeOf(file, listing.files.get(file.key)?.stats))
     for (const file of removed) {
       this.#files.delete(file.key)
-      this.#depart(file)
+      this.depart(file)
+      this.release(file)
     }
     const added: TrackedFile[] = []
+    let hasTruncated = false
     for (const [key, listed] of listing.files) {
       const file = this.#files.get(key)
+      hasTruncated ||= file !== undefined && listed.stats.size < file.stats.size
       if (file === undefined) added.push(this.#add(key, listed))
       else this.observe(Object.assign(file, { path: listed.path, name: listed.name }), listed.stats)
     }
     if (added.length > 0) this.#assignByInode(added)
+    if (!this.#hasListed) this.#backdate(added)
     this.#hasListed = true
 
-    const hasChanged = added.length + removed.length > 0
-    if (hasChanged) this.#retryComparisons()
+    const hasChanged = hasTruncated || added.length + removed.length > 0
+    if (hasChanged) this.#retryDoubts()
     return hasChanged
   }
 
   /** Takes note of newer stats of a file. */
   observe(file: TrackedFile, stats: Stats): void {
+    const { size } = file.stats
     if (isUnchanged(file.stats, stats)) return
-    if (stats.size < file.stats.size) {
-      this.#depart(file)
-      Object.assign(file, { position: undefined, overheadBytes: 0 })
-      this.#retryComparisons()
+    if (stats.size < size && this.isListed(file)) {
+      this.depart(file)
+      this.#startOver(file)
+      file.overheadBytes = 0
     }
+    if (size === 0n) this.#retryDoubts()
     file.stats = stats
-    file.changedAt = this.#changeTimeOf(stats)
+    file.changedAt = this.#context.clock.monotonic()
+    if (stats.size > size && !this.isListed(file)) this.depart(file)
+  }
+
+  /** The file has not become shorter, but it does not continue its position or its sample. */
+  noteOverwritten(file: TrackedFile): void {
+    if (file.sample !== undefined) this.depart(file, file.sample.offset, file.sampledAt)
+    this.#startOver(file)
+  }
+
+  /** The file no longer has the bytes that it had. */
+  #startOver(file: TrackedFile): void {
+    this.release(file)
+    Object.assign(file, {
+      position: undefined,
+      storedBytes: 0,
+      sample: undefined,
+      endedAt: undefined,
+      visited: undefined,
+    })
+    this.#retryDoubts()
   }
 
   isInodeOf(file: TrackedFile, stats: Stats | undefined): boolean {
@@ -122,15 +158,15 @@ export class Inventory {
   }
 
   #add(key: string, { path, name, stats }: ListedFile): TrackedFile {
-    const changedAt = this.#changeTimeOf(stats)
-    const unvisited = { visited: undefined, position: undefined, overheadBytes: 0, doubt: undefined }
-    const file: TrackedFile = { key, path, name, stats, changedAt, ...unvisited }
+    const changedAt = this.#context.clock.monotonic()
+    const unvisited = { visited: undefined, position: undefined, storedBytes: 0, overheadBytes: 0, doubt: undefined }
+    const file: TrackedFile = { key, firstPath: path, path, name, stats, changedAt, ...unvisited }
     this.#files.set(key, file)
     // A listing can miss a file that is being renamed.
-    for (const departure of this.#departures) {
-      const { file: gone } = departure
-      if (gone.key === key && this.isInodeOf(gone, stats) && stats.size >= gone.stats.size)
-        this.#departures.delete(departure)
+    for (const departure of this.departures) {
+      const { file: gone, wasRemoved } = departure
+      if (wasRemoved && gone.key === key && this.isInodeOf(gone, stats) && stats.size >= gone.stats.size)
+        this.departures.delete(departure)
     }
     return file
   }
@@ -147,10 +183,16 @@ export class Inventory {
     }
   }
 
-  /** A file server's clock can be wrong, so only the first listing relies on it. A later change counts from now. */
-  #changeTimeOf({ ctimeMs }: Stats): number {
-    const { clock } = this.#settings
-    return clock.monotonic() - (this.#hasListed ? 0 : Math.max(0, clock.now() - Number(ctimeMs)))
+  /**
+   * Changes are timed by our clock, because that of a file server can be wrong. The files of the first listing have been
+   * unchanged at least from their own timestamps to the newest one. A call with `once` sees no time pass, so it has to
+   * trust that the two clocks agree.
+   */
+  #backdate(files: readonly TrackedFile[]): void {
+    const { clock, options } = this.#context
+    const newest = files.reduce((time, { stats }) => Math.max(time, Number(stats.ctimeMs)), 0)
+    const now = options.once ? clock.now() : Math.min(clock.now(), newest)
+    for (const file of files) file.changedAt -= Math.max(0, now - Number(file.stats.ctimeMs))
   }
 
   // ---- Visits
@@ -158,7 +200,7 @@ export class Inventory {
   /** The files that need a visit, in the order of their last writes. */
   due(): TrackedFile[] {
     const { hasRoom } = this.#positions
-    return [...this.#files.values()].filter(file => this.isDue(file, hasRoom)).sort(oldestFirst)
+    return this.files.filter(file => this.isDue(file, hasRoom)).sort(oldestFirst)
   }
 
   isListed(file: TrackedFile): boolean {
@@ -170,11 +212,11 @@ export class Inventory {
     if (hasChanged(file)) return true
     const { doubt } = file
     if (doubt?.reason === 'limit') return hasRoom ?? this.#positions.hasRoom
-    return doubt !== undefined && this.#settings.clock.monotonic() >= doubt.retryAt
+    return doubt !== undefined && this.#context.clock.monotonic() >= doubt.retryAt
   }
 
   isSettled(file: TrackedFile): boolean {
-    return this.#settings.clock.monotonic() - file.changedAt >= this.#settings.settleMs
+    return this.#context.clock.monotonic() - file.changedAt >= this.#context.settleMs
   }
 
   heldBy(file: TrackedFile): Position | undefined {
@@ -189,11 +231,20 @@ export class Inventory {
     file.position = position
     // A listing during the visit may have found the file gone.
     position.holder = this.#files.get(file.key) === file ? file : undefined
+    position.wasListed = true
     position.missingSince = undefined
   }
 
   release(file: TrackedFile): void {
     if (file.position?.holder === file) file.position.holder = undefined
+  }
+
+  /** Call it when a visit has found or moved the position. A listing may have found the file truncated or gone meanwhile. */
+  noteStored(file: TrackedFile, position: Position): void {
+    if (file.position !== position || position.offset === 0) return
+    file.storedBytes = position.offset
+    if (position.offset >= (file.sample?.offset ?? 0)) file.sample = undefined
+    if (!this.isListed(file)) this.depart(file)
   }
 
   /** Records the outcome of a visit. `found` is the file as it was when the visit decided. */
@@ -203,53 +254,40 @@ export class Inventory {
     file.doubt = undefined
     if (doubt === undefined) return
 
-    const { clock, settleMs, once, notify } = this.#settings
+    const { clock, settleMs, options, notify } = this.#context
+    const { once = false } = options
     const now = clock.monotonic()
     const since = previous?.outlastsWrites ? previous.since : file.changedAt
     const isLasting = found.isSettled || (doubt.outlastsWrites === true && (once || now - since >= settleMs))
     let retryAt = now
-    if (isLasting && isFinal(file, doubt)) retryAt = Infinity
-    else if (doubt.reason === 'unterminated' && !once && !placeOf(file.name).isRotated)
-      retryAt = file.changedAt + settleMs
+    if (found.isSettled && isFinal(file, doubt)) retryAt = Infinity
+    else if (doubt.reason === 'unterminated' && !once) retryAt = file.changedAt + settleMs
     else if (isLasting && previous?.isLasting) retryAt += RETRY_FACTOR * settleMs
     file.doubt = { ...doubt, since, isLasting, retryAt }
 
-    // Files beyond the limit are logged together.
-    if (isLasting && !previous?.isLasting && doubt.reason !== 'limit')
-      notify('warn', toUnreadFile(file.path, doubt, true), 'a file is not read to its end')
+    // Files beyond the limit are logged together, and a departed one as vanished.
+    if (isLasting && !previous?.isLasting && doubt.reason !== 'limit' && this.isListed(file))
+      notify(doubt.isRoutine ? 'info' : 'warn', toUnreadFile(file.path, doubt, true), 'a file is not read to its end')
   }
 
-  /** A doubt that comes from a comparison may end when any other file is added, removed or truncated. */
-  #retryComparisons(): void {
-    for (const { doubt } of this.#files.values())
-      if (doubt?.position !== undefined && doubt.retryAt !== Infinity) doubt.retryAt = 0
+  /** When any file is added, begun, removed or truncated, a comparison may have another result, and a record may end. */
+  #retryDoubts(): void {
+    for (const { doubt } of this.#files.values()) {
+      if (doubt === undefined || doubt.retryAt === Infinity) continue
+      if (doubt.position !== undefined || doubt.reason === 'unterminated') doubt.retryAt = 0
+    }
   }
 
   // ---- Files that are gone
 
-  #depart(file: TrackedFile): void {
-    const size = contentBytes(file)
+  /** Notes that the file's bytes have left the folder. For a removed file that is still open, the latest note counts. */
+  depart(file: TrackedFile, size = contentBytes(file), stats = file.stats): void {
+    const { path, sample } = file
+    const wasRemoved = !this.isListed(file)
+    for (const each of this.departures) if (each.file === file && each.wasRemoved) this.departures.delete(each)
     const position = positionCovering(file)
-    if (size > (position?.offset ?? 0)) this.#departures.add({ file: { ...file }, size, position })
-    this.release(file)
-  }
-
-  /** Returns a function that logs the files that have left until now. Call that once the other files have been read. */
-  pendingDepartures(): () => void {
-    const pending = [...this.#departures]
-    return () => {
-      for (const departure of pending) {
-        const heir = [...this.#files.values()].find(file => file === departure.position?.holder)
-        const bytes = departure.size - Math.max(departure.position?.offset ?? 0, heir ? contentBytes(heir) : 0)
-        if (!this.#departures.delete(departure) || bytes <= 0) continue
-        this.vanishedFiles++
-        this.#settings.notify(
-          'warn',
-          { path: departure.file.path, bytes },
-          'a file vanished before it was read to its end',
-        )
-      }
-    }
+    const safeBytes = position === file.position ? file.storedBytes : (position?.offset ?? 0)
+    if (size > safeBytes) this.departures.add({ file, path, stats, wasRemoved, size, safeBytes, position, sample })
   }
 
   /**
@@ -258,18 +296,18 @@ export class Inventory {
    */
   noteMissing(): void {
     // A file that was listed during the scan has not had its chance to continue a position.
-    if ([...this.#files.values()].some(({ visited }) => visited === undefined)) return
+    if (this.files.some(({ visited }) => visited === undefined)) return
     const compared = new Set(Array.from(this.#files.values(), file => file.doubt?.position))
     const hidden = Array.from(this.listing.errors.values(), hiddenBy)
     const isNeeded = (position: Position) =>
       position.holder !== undefined || compared.has(position) || hidden.some(hides => hides(position))
-    this.#positions.noteMissing(isNeeded, this.#settings.clock.monotonic())
+    this.#positions.noteMissing(isNeeded, this.#context.clock.monotonic())
   }
 
   // ---- Reports
 
   get waitingForRoom(): number {
-    return [...this.#files.values()].filter(({ doubt }) => doubt?.reason === 'limit').length
+    return this.files.filter(({ doubt }) => doubt?.reason === 'limit').length
   }
 
   get lagBytes(): number {
@@ -281,7 +319,7 @@ export class Inventory {
 
   unread(): UnreadFile[] {
     const unread = Array.from(this.listing.errors, ([path, failure]) =>
-      toUnreadFile(path, unreadable(failure.error), this.#hidesFiles(failure)),
+      toUnreadFile(path, unreadable(failure.error, failure.remedy), this.#hidesFiles(failure)),
     )
     for (const { path, doubt } of this.#files.values()) {
       if (doubt === undefined) continue
@@ -310,11 +348,22 @@ function showsBirthTimes({ files, folders }: Listing): boolean {
   return [...folders.values()].some(isReal) || [...files.values()].some(({ stats }) => isReal(stats))
 }
 
-function isUnchanged(a: Stats, b: Stats): boolean {
+export function isUnchanged(a: Stats, b: Stats): boolean {
   return a.size === b.size && a.ctimeNs === b.ctimeNs && a.mtimeNs === b.mtimeNs
 }
 
-function hasChanged({ visited, name, stats }: TrackedFile): boolean {
+/** A copy is never older than its original, except that its time can be rounded to milliseconds. */
+export function isOlder(a: Stats, b: Stats): boolean {
+  return a.mtimeMs + 1n < b.mtimeMs
+}
+
+/** Whether no position has any of its bytes, as far as its visits have shown. */
+export function isUnstored({ position }: TrackedFile): boolean {
+  return position === undefined || position.offset === 0
+}
+
+/** Since its last visit. */
+export function hasChanged({ visited, name, stats }: TrackedFile): boolean {
   return visited === undefined || visited.name !== name || !isUnchanged(visited.stats, stats)
 }
 
@@ -330,7 +379,7 @@ function isFinal(file: TrackedFile, { reason, position }: Doubt): boolean {
 /** The position whose offset says how much of the file is in the log. */
 function positionCovering(file: TrackedFile): Position | undefined {
   const { doubt } = file
-  if (doubt?.reason !== 'copy' && doubt?.reason !== 'duplicate') return file.position
+  if (doubt?.reason !== 'copy' && doubt?.reason !== 'duplicate') return isUnstored(file) ? undefined : file.position
   if (doubt.isGuess) return undefined
   // A small twin would have been stored once it had settled.
   return doubt.isLasting || contentBytes(file) >= PROOF_BYTES ? doubt.position : undefined

@@ -1,5 +1,4 @@
 /* Turns lines into entries, by the route of `input: 'lines'` or through `parse`. */
-import { isUtf8 } from 'node:buffer'
 import { encodeData, lineInputOf } from '../codec/encodings/encoding.js'
 import { repeatsName } from '../codec/encodings/repeated-name.js'
 import type { Log } from '../core/backend.js'
@@ -12,10 +11,10 @@ import { lineConversion, toEntry } from '../streams/input.js'
 import { LineSplitter } from '../streams/line-splitter.js'
 import { recordError } from '../streams/record-error.js'
 import { assertBatchFits } from '../streams/unstorable.js'
-import { withoutNewline } from './records.js'
+import type { Progress } from './fingerprint.js'
 import type { FollowFilesOptions } from './types.js'
 
-const MAX_LINE_BYTES = 16 << 20
+export const MAX_LINE_BYTES = 16 << 20
 /** Any entry can be the last of its batch, which also stores the producer. */
 const LONGEST_PRODUCER_ID = /* @__PURE__ */ 'x'.repeat(MAX_KEY_BYTES)
 
@@ -32,6 +31,17 @@ export interface Line {
   readonly number: number
   /** A string is waiting for parse(). */
   readonly value: EncodedEntry | InvalidLine | string
+}
+
+/** The lines or records that one block completes. */
+export interface Section {
+  readonly lines: readonly Line[]
+  /** Where the last of them ends. */
+  readonly end: number
+  /** Where one begins, for numbers that never decrease. */
+  offsetOf(number: number): number
+  /** `offset` must be the end of one. */
+  progressAt(offset: number): Progress
 }
 
 export class LineConverter {
@@ -107,16 +117,6 @@ export class LineConverter {
     assertBatchFits([entry], LONGEST_PRODUCER_ID, this.#log.sizeLimits)
     return entry
   }
-}
-
-/** See `Block.bounds`. */
-export function splitRecords(block: Buffer, bounds: readonly number[]): Line[] {
-  return bounds.slice(0, -1).map((start, number) => {
-    const bytes = block.subarray(start - bounds[0]!, bounds[number + 1]! - bounds[0]!)
-    if (!isUtf8(bytes)) return { number, value: { error: new WalError('WAL_INVALID_ENTRY', 'It is not UTF-8'), bytes } }
-    const text = withoutNewline(bytes.toString())
-    return { number, value: start === 0 ? text.replace(/^\ufeff/, '') : text }
-  })
 }
 
 /** The splitter's errors count lines from where this visit began, and name an option that followFiles() lacks. */

@@ -24,6 +24,8 @@ export interface ListedFile {
 export interface ListingError {
   readonly name: string
   readonly error: unknown
+  /** What to do, if the path is not simply unreadable. */
+  readonly remedy?: string
   /** True for the followed folder and for selected files. A subfolder may have nothing to do with them. */
   readonly isSelected: boolean
 }
@@ -137,7 +139,8 @@ class Lister {
         if (count < MAX_PATHS_PER_LINK) walks.push(follow())
         else if (count === MAX_PATHS_PER_LINK) {
           const error = new Error(`The link ${location} is followed only under its ${count} shortest paths`)
-          this.listing.errors.set(path, { name, error, isSelected: false })
+          const remedy = 'Make sure that match selects the files behind it by their shortest path'
+          this.listing.errors.set(path, { name, error, remedy, isSelected: false })
         }
       }
       await Promise.all(walks)

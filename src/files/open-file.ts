@@ -14,6 +14,8 @@ export const WINDOW_BYTES = 1024
 const GZIP = /^1f8b/
 /** The magic numbers of zstd, xz, bzip2, zip and lz4. */
 const OTHER_COMPRESSION = /^(28b52ffd|fd377a585a00|425a683.314159|504b0304|04224d18)/
+/** A byte order mark, or four ASCII characters in either byte order. */
+const UTF_16 = /^(fffe|feff|([2-7].00){4}|(00[2-7].){4})/
 const GZIP_READ_BYTES = 64 << 10
 
 /** The file cannot be opened, read or decompressed. Other files are not affected. */
@@ -33,6 +35,11 @@ export function throwUnreadable(error: unknown): never {
   if (isMissing(error)) throw new FileChanged()
   if ((error as { code?: unknown }).code === 'Z_BUF_ERROR') throw new IncompleteFile('Its gzip data is incomplete')
   throw new UnreadableFile(messageOf(error))
+}
+
+/** For `catch()`. */
+export function ignoreUnreadable(error: unknown): undefined {
+  if (!(error instanceof UnreadableFile)) throw error
 }
 
 export class OpenFile {
@@ -88,6 +95,11 @@ export class OpenFile {
     return buffer
   }
 
+  async hasGrown(): Promise<boolean> {
+    const { size } = await this.#handle.stat({ bigint: true }).catch(throwUnreadable)
+    return size > this.stats.size
+  }
+
   /** Decompresses the file from its start, and ends the previous stream. */
   gunzip(): AsyncIterable<Buffer> {
     this.#gunzip?.destroy()
@@ -116,9 +128,9 @@ export class OpenFile {
   async #detectFormat(): Promise<void> {
     const { size } = this
     this.head = await this.read(0, Math.min(size, HEAD_BYTES))
-    const magic = this.head.toString('hex', 0, 7)
+    const magic = this.head.toString('hex', 0, 8)
     if (OTHER_COMPRESSION.test(magic)) throw new UnreadableFile('Only gzip compression is supported')
-    if (/^(fffe|feff)/.test(magic)) throw new UnreadableFile('It is UTF-16, and must be converted to UTF-8')
+    if (UTF_16.test(magic)) throw new UnreadableFile('It is UTF-16, and must be converted to UTF-8')
     if (!GZIP.test(magic)) return
     const end = await this.read(Math.max(0, size - WINDOW_BYTES), size)
     this.gzipHash = hash(Buffer.concat([this.head, end, Buffer.from(String(size))]), 10)

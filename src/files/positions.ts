@@ -13,7 +13,7 @@ import { WalError } from '../core/errors.js'
 import { FILE_PRODUCER_PREFIX as ID_PREFIX, MAX_PRODUCERS, type ProducerLease } from '../core/keys.js'
 import type { EntryInput } from '../core/types/entries.js'
 import { abortable } from '../util/abort.js'
-import { CHECK_BITS, type Fingerprint } from './fingerprint.js'
+import { CHECK_BITS, type Fingerprint, type Prefix } from './fingerprint.js'
 
 /** For all names of a log together. The other 124 producers are left to the application. */
 export const MAX_FILES = 900
@@ -28,7 +28,9 @@ export interface Position extends Fingerprint {
   /** Undefined until the position is stored, and after it has been forgotten. */
   producerId: string | undefined
   /** The listed file that it was last read from. */
-  holder: { readonly path: string } | undefined
+  holder: { readonly path: string; readonly sample?: Prefix | undefined } | undefined
+  /** Whether it has had a holder during this call. */
+  wasListed: boolean
   /** The monotonic time of the first complete scan in which no file needed it. */
   missingSince: number | undefined
 }
@@ -216,6 +218,7 @@ function decode(producerId: string, sequence: bigint): Position {
     number: Number(number),
     producerId,
     holder: undefined,
+    wasListed: false,
     missingSince: undefined,
     inode,
     birth,

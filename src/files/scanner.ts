@@ -4,15 +4,19 @@
  */
 import { WalError } from '../core/errors.js'
 import { escapeControls } from '../util/printable.js'
+import type { Context } from './context.js'
+import { DepartedReader } from './departed.js'
 import { mayBeSameFile } from './fingerprint.js'
+import { HeldFiles } from './held.js'
 import { wasReadFrom } from './identity.js'
 import { Inventory, type TrackedFile } from './inventory.js'
 import { listFolder } from './listing.js'
+import { Losses } from './losses.js'
+import { activeOf, inReadingOrder } from './rotation.js'
 import type { FilesReport } from './types.js'
-import { type Cause, type Context, Visitor } from './visitor.js'
+import { type Cause, type Outcome, Visitor } from './visitor.js'
 import { Watcher } from './watcher.js'
 
-const DEFAULT_SETTLE_MS = 10_000
 /** These keep the listings of an idle folder below 1% of a core, and those of a busy one at about 10%. */
 const MIN_POLL_MS = 1000
 const POLL_MS_PER_PATH = 10
@@ -25,18 +29,23 @@ export class Scanner {
   readonly #root: string
   readonly #context: Context
   readonly #inventory: Inventory
+  readonly #held: HeldFiles
+  readonly #losses: Losses
   readonly #visitor: Visitor
+  readonly #departed: DepartedReader
   /** Undefined with `once`. */
   readonly #watcher: Watcher | undefined
 
   constructor(root: string, context: Context) {
-    const { positions, clock, signal, notify } = context
-    const { settleMs = DEFAULT_SETTLE_MS, once = false } = context.options
+    const { options, clock, signal } = context
     this.#root = root
     this.#context = context
-    this.#inventory = new Inventory(positions, { settleMs, once, clock, notify })
-    this.#visitor = new Visitor(context, this.#inventory)
-    this.#watcher = once ? undefined : new Watcher(clock, signal)
+    this.#inventory = new Inventory(context)
+    this.#held = new HeldFiles(this.#inventory, signal)
+    this.#losses = new Losses(context, this.#inventory, this.#held)
+    this.#visitor = new Visitor(context, this.#inventory, this.#held, this.#losses)
+    this.#departed = new DepartedReader(context, this.#inventory, this.#held, this.#losses, this.#visitor)
+    this.#watcher = options.once ? undefined : new Watcher(clock, signal)
   }
 
   /** Without `once`, it ends only by rejecting. */
@@ -50,20 +59,21 @@ export class Scanner {
       if (failure !== undefined) throw failure.error
 
       // A later file of the same scan may have resolved a doubt.
-      if (watcher === undefined && inventory.due().length > 0) await this.#scan()
+      if (watcher === undefined && inventory.due().length + inventory.departures.size > 0) await this.#scan()
       while (watcher !== undefined) {
         await this.#followEvents(watcher)
         await this.#scan()
       }
     } finally {
       watcher?.close()
-      await this.#visitor.held.close()
-      inventory.pendingDepartures()()
+      await this.#held.closeAll()
+      this.#losses.reportRest()
     }
   }
 
   report(): FilesReport {
-    const { lagBytes, vanishedFiles } = this.#inventory
+    const { lagBytes } = this.#inventory
+    const { vanishedFiles } = this.#losses
     return { ...this.#visitor.counts, lagBytes, vanishedFiles, unread: this.#inventory.unread() }
   }
 
@@ -106,12 +116,24 @@ export class Scanner {
   async #followEvents(watcher: Watcher): Promise<void> {
     const now = this.#context.clock.monotonic()
     const times = { earliest: now + MIN_PAUSE_MS_PER_PATH * this.#listedPaths, latest: now + this.#pollMs }
-    for (let written = await watcher.next(times); written !== undefined; written = await watcher.next(times)) {
+    const next = () => watcher.next(times, () => this.#exposedFiles())
+    for (let written = await next(); written !== undefined; written = await next()) {
       for (const path of written) {
         const file = this.#inventory.fileAt(path)
-        if (file !== undefined && !(await this.#visit(file, 'event'))) watcher.requestListing()
+        if (file !== undefined && (await this.#visit(file, 'event')) !== 'done') watcher.requestListing()
       }
     }
+  }
+
+  /**
+   * The files whose new lines could be gone before a flooded folder is read again. An open file survives its deletion, but
+   * no truncation. So once a writer has shown that it destroys lines, open files count too.
+   */
+  #exposedFiles(): TrackedFile[] {
+    const inventory = this.#inventory
+    const isSafe = (file: TrackedFile) =>
+      this.#held.has(file) ? !this.#losses.hasWarned : file.name.endsWith('.gz') || activeOf(file, inventory)
+    return inventory.files.filter(file => !isSafe(file))
   }
 
   async #scan(): Promise<void> {
@@ -139,47 +161,62 @@ export class Scanner {
       if (!(await this.#list())) break
     }
 
-    const logDepartures = inventory.pendingDepartures()
-    await this.#visitor.held.sweep((file, handle) => this.#whileListing(() => this.#visitor.finish(file, handle)))
-    for (const [file, stats] of inventory.due().map(file => [file, file.stats] as const)) {
+    if (!(await this.#whileListing(() => this.#departed.readAll())) && !isLast) return false
+    const departures = [...inventory.departures]
+    let isComplete = true
+    for (const [file, stats] of inReadingOrder(inventory).map(file => [file, file.stats] as const)) {
       if (!inventory.isDue(file)) continue
       // A file that was empty must wait for a listing that has the last lines of its predecessor.
-      if (stats.size === 0n) inventory.conclude(file, { name: file.name, stats, isSettled: false }, undefined)
-      else if (!(await this.#visit(file, isLast ? 'last listing' : 'listing'))) return false
+      if (stats.size === 0n) {
+        inventory.conclude(file, { name: file.name, stats, isSettled: false }, undefined)
+        continue
+      }
+      const outcome = await this.#visit(file, isLast ? 'last listing' : 'listing')
+      if (outcome === 'stale') return false
+      if (outcome === 'put off') isComplete = false
     }
-    logDepartures()
+    if (!isComplete) return false
+
+    await this.#held.closeSettled()
+    await this.#losses.reportVanished(departures)
+    this.#losses.reportReplaced()
     inventory.noteMissing()
     return true
   }
 
-  /** Returns whether files were added or removed. */
+  /** Returns whether files were added, removed or truncated. */
   async #list(): Promise<boolean> {
     const { log, options, signal } = this.#context
     const listing = await listFolder(this.#root, options.match, log.name)
     signal.throwIfAborted()
     this.#watcher?.watch(listing.folders, listing.files.size)
     const hasChanged = this.#inventory.update(listing)
-    if (log.status === 'paused') await this.#visitor.held.closeDeleted()
+    if (log.status === 'paused') await this.#held.closeDeleted()
+    for (const file of this.#inventory.files) await this.#visitor.preview(file)
     return hasChanged
   }
 
-  #visit(file: TrackedFile, cause: Cause): Promise<boolean> {
+  #visit(file: TrackedFile, cause: Cause): Promise<Outcome> {
     return this.#whileListing(() => this.#visitor.visit(file, cause))
   }
 
   /** Keeps listing during a long visit. Otherwise a file could come and go unnoticed while the log is full. */
-  async #whileListing(visit: () => Promise<boolean>): Promise<boolean> {
+  async #whileListing<R>(visit: () => Promise<R>): Promise<R> {
     let isVisiting = true
     let listing: Promise<void> | undefined
     const schedule = (): (() => void) =>
       this.#context.clock.setTimer(() => {
+        // A record that is in memory waits for the next scan.
+        const departures = [...this.#inventory.departures].filter(({ sample }) => sample?.content === undefined)
         // A listing rejects only after an abort, which ends the visit too.
-        listing = this.#list().then(
-          () => {
-            if (isVisiting) cancel = schedule()
-          },
-          () => undefined,
-        )
+        listing = this.#list()
+          .then(() => this.#losses.reportVanished(departures))
+          .then(
+            () => {
+              if (isVisiting) cancel = schedule()
+            },
+            () => undefined,
+          )
       }, this.#pollMs)
     let cancel = schedule()
     try {

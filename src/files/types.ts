@@ -4,8 +4,8 @@ import type { EntryInput } from '../core/types/entries.js'
 /** Options of `followFiles()`. */
 export interface FollowFilesOptions<In = unknown> {
   /**
-   * The log keeps this folder's positions under this name, so give each folder its own. Under another name, every file is
-   * stored again. It has 1 to 64 letters, digits, hyphens or underscores.
+   * The log keeps this folder's positions under this name, so give each folder its own. A new name is refused for files
+   * that another name has stored. It has 1 to 64 letters, digits, hyphens or underscores.
    */
   name: string
   /**
@@ -19,6 +19,9 @@ export interface FollowFilesOptions<In = unknown> {
   /**
    * Turns a line into an entry. Return undefined to leave the line out, such as a header, and throw if it is invalid.
    * It must be synchronous, and gets the line without its newline. Default: the line is stored as by `writable({ input: 'lines' })`.
+   *
+   * **It must keep no state between calls,** because a restart resumes after any line. For records of several lines, such as
+   * stack traces, set `recordStart`.
    */
   parse?: ((line: string, path: string) => EntryInput<In> | undefined) | undefined
   /**
@@ -27,8 +30,11 @@ export interface FollowFilesOptions<In = unknown> {
    */
   onInvalid?: ((error: WalError, line: Buffer, where: { path: string; offset: number }) => void) | undefined
   /**
-   * Joins each line that does not match to the one before, and passes the whole record to `parse`, which is then required.
-   * A file's last record waits until the file has settled. If the writer continues it later, the rest becomes another record.
+   * Matches the first line of each record. A record runs to the next such line, and has at most 16 MiB. `parse`, which is
+   * then required, and `onInvalid` get it whole. Default: each line is a record.
+   *
+   * A file's last record waits for `settleMs`, unless the file is rotated or removed. With `once`, it is left to a later
+   * call. If the writer continues it after that, the rest becomes another record.
    */
   recordStart?: RegExp | undefined
   /** With `'keep'`, a last line without a newline is stored once its file has settled. Default: `'wait'`. */
@@ -47,11 +53,11 @@ export interface FollowFilesOptions<In = unknown> {
 export interface UnreadFile {
   readonly path: string
   /**
-   * - `'unterminated'`: its last line has no newline.
-   * - `'copy'`: it looks like the start of a longer file that was stored.
+   * - `'unterminated'`: its last line has no newline, or its last record may still grow.
+   * - `'copy'`: it looks like the start of a longer file that was stored, or it is one of an equal X and X.gz.
    * - `'duplicate'`: another file has the same bytes.
    * - `'edited'`: it resembles a file that was stored and is gone, but does not continue it.
-   * - `'unreadable'`: reading fails, or the compression is not gzip.
+   * - `'unreadable'`: reading fails, the text is UTF-16, or the compression is not gzip.
    * - `'limit'`: the log has no room for another position. The file is read once others are removed.
    */
   readonly reason: 'unterminated' | 'copy' | 'duplicate' | 'edited' | 'unreadable' | 'limit'
@@ -71,8 +77,11 @@ export interface FilesReport {
   readonly lagBytes: number
   /** New inodes that added nothing, because they had the bytes of a stored file. A rotated file's gzip is one. Each is logged. */
   readonly skippedFiles: number
-  /** Files that were removed or truncated with bytes that a listing had shown and that were not stored. Each is logged. */
+  /** Files that were removed or truncated with bytes that the call had seen, and that neither the log nor another file has. Each is logged. */
   readonly vanishedFiles: number
-  /** The files that the call has examined and not read to their end, and the paths that it cannot list. */
+  /**
+   * The files that the call has examined and not read to their end, and the paths that it cannot list. After an abort, a
+   * file that is missing here may not be stored.
+   */
   readonly unread: readonly UnreadFile[]
 }

@@ -1,18 +1,19 @@
 /* Visits one file: opens it, finds out which position it continues, and stores its new lines. */
-import type { Log } from '../core/backend.js'
-import type { Clock } from '../util/clock.js'
 import { batchLimit, readBatches } from './batches.js'
 import { type Content, contentOf } from './content.js'
-import { type Doubt, noRoom, unreadable, unterminated } from './doubts.js'
-import { continues, type Fingerprint, headOf, isSameFile, marksOf, mayBeSameFile, type Progress } from './fingerprint.js'
-import { HeldFiles } from './held.js'
-import { continuesOwn, identify, isRotatedCopy, PROOF_BYTES, type Subject } from './identity.js'
-import type { Inventory, Notify, TrackedFile } from './inventory.js'
-import { namesWithoutDate, placeOf, withoutRotationSuffix } from './names.js'
-import { FileChanged, HEAD_BYTES, OpenFile, UnreadableFile } from './open-file.js'
-import type { Position, Positions } from './positions.js'
-import type { Handle } from './system.js'
-import type { FollowFilesOptions } from './types.js'
+import type { Context } from './context.js'
+import { type Doubt, noRoom, openRecord, unreadable, unterminated } from './doubts.js'
+import { continues, type Fingerprint, headOf, marksOf, type Progress } from './fingerprint.js'
+import type { HeldFiles } from './held.js'
+import { continuesOwn, identify, type Subject } from './identity.js'
+import { hasChanged, type Inventory, isUnchanged, isUnstored, type TrackedFile } from './inventory.js'
+import type { Losses } from './losses.js'
+import { placeOf } from './names.js'
+import { FileChanged, HEAD_BYTES, ignoreUnreadable, type OpenFile, UnreadableFile } from './open-file.js'
+import type { Position } from './positions.js'
+import { activeOf, endsBefore, endsEarly, successorOf } from './rotation.js'
+import { type Sample, sampleOf } from './sample.js'
+import { describeTakeover, mayHaveReusedInode } from './takeover.js'
 
 /**
  * Only a fresh listing shows which files are gone, so a visit after an `'event'` cannot identify a file. After the
@@ -20,102 +21,96 @@ import type { FollowFilesOptions } from './types.js'
  */
 export type Cause = 'event' | 'listing' | 'last listing'
 
-/** What the parts of one call share. */
-export interface Context {
-  readonly log: Log<unknown, unknown>
-  readonly options: FollowFilesOptions
-  readonly positions: Positions
-  readonly clock: Clock
-  /** Aborts when the call must end, for any reason. */
-  readonly signal: AbortSignal
-  readonly notify: Notify
-}
+/** After `'stale'`, the folder must be listed before any other visit, and after `'put off'`, before this file's next one. */
+export type Outcome = 'done' | 'stale' | 'put off'
+
+/** The file has new content. Its old one may be in a copy that is not listed yet, and must be read first. */
+class Overwritten extends FileChanged {}
 
 export class Visitor {
   readonly counts = { entries: 0, invalidLines: 0, skippedFiles: 0 }
-  readonly held: HeldFiles
   readonly #context: Context
   readonly #inventory: Inventory
+  readonly #held: HeldFiles
+  readonly #losses: Losses
   /** What was appended since the last wait for a commit. */
   #queuedBytes = 0
 
-  constructor(context: Context, inventory: Inventory) {
+  constructor(context: Context, inventory: Inventory, held: HeldFiles, losses: Losses) {
     this.#context = context
     this.#inventory = inventory
-    this.held = new HeldFiles(inventory)
+    this.#held = held
+    this.#losses = losses
   }
 
-  /** Returns false if the folder must be listed again first. */
-  async visit(file: TrackedFile, cause: Cause): Promise<boolean> {
-    const { signal } = this.#context
+  async visit(file: TrackedFile, cause: Cause): Promise<Outcome> {
+    const { options, signal } = this.#context
     const inventory = this.#inventory
     const snapshot = () => ({ name: file.name, stats: file.stats, isSettled: inventory.isSettled(file) })
+    // A preview during this visit may sample more than the visit sees.
+    const { sample } = file
+    const wasHeld = this.#held.has(file)
+    const storedBefore = file.position?.offset ?? 0
     let found = snapshot()
     let doubt: Doubt | undefined
     signal.throwIfAborted()
     try {
-      doubt = await OpenFile.use(file.path, signal, open => {
-        if (!inventory.isInodeOf(file, open.stats)) throw new FileChanged()
+      doubt = await this.#held.open(file, open => {
         const isTruncated = open.stats.size < file.stats.size
         inventory.observe(file, open.stats)
         if (isTruncated) throw new FileChanged()
         found = snapshot()
-        return this.#read(file, open, found.isSettled, cause)
+        return this.#read(file, open, found.isSettled, cause, sample)
       })
     } catch (error) {
       if (!(error instanceof UnreadableFile)) throw error
       signal.throwIfAborted()
-      if (error instanceof FileChanged && cause !== 'last listing') return false
+      if (error instanceof Overwritten) return 'put off'
+      if (error instanceof FileChanged && cause !== 'last listing') return 'stale'
       doubt = unreadable(error)
     }
     inventory.conclude(file, found, doubt)
-    return true
+
+    // A rotation renames many old files, which must not use up the descriptors.
+    const isOld = !wasHeld && doubt === undefined && file.position?.isRotated && file.storedBytes === storedBefore
+    if (options.once || found.isSettled || isOld || file.name.endsWith('.gz')) await this.#held.close(file)
+    return 'done'
   }
 
-  /** Stores the new lines of a file that has left the folder. Returns false once it has settled, or another file continues it. */
-  async finish(file: TrackedFile, handle: Handle): Promise<boolean> {
-    const { options, signal } = this.#context
-    const inventory = this.#inventory
-    const { position, path } = file
-    if (position?.producerId === undefined || position.holder !== undefined) return false
+  /** Opens and samples a file that has no position, because it may be rotated or removed before its turn comes. */
+  async preview(file: TrackedFile): Promise<void> {
+    const { stats, sample, sampledAt } = file
+    if (file.position !== undefined || stats.size === 0n || file.name.endsWith('.gz')) return
+    if (!hasChanged(file) || (sampledAt !== undefined && isUnchanged(sampledAt, stats))) return
 
-    return OpenFile.borrow(handle, signal, async open => {
-      if (!inventory.isInodeOf(file, open.stats) || !mayBeSameFile(inventory.inodeOf(file), position)) return false
+    const takeSample = async (open: OpenFile) => {
+      if (open.gzipHash !== '' || open.stats.size < stats.size) return
       const content = await contentOf(open, file.overheadBytes)
-      if (!(await continues(content, position))) return false
-      if (content.size > position.offset && (await this.#isReplaced(position))) return false
-      inventory.observe(file, open.stats)
-      const isSettled = inventory.isSettled(file)
-      const keepsRest = options.unterminated === 'keep' && isSettled
-      if (content.size > position.offset) await open.sync()
-      await this.#store(path, { ...position, path, content, isSettled: true, keepsRest, active: undefined }, position)
-      return !isSettled
-    }).catch(error => {
-      if (error instanceof UnreadableFile) return false
-      throw error
-    })
-  }
-
-  /** A listed file that continues the position comes first. If the position moved past it, it would look edited. */
-  async #isReplaced(position: Position): Promise<boolean> {
-    if (position.offset === 0) return false
-    for (const other of this.#inventory.due()) {
-      if (other.position !== undefined) continue
-      const test = async (open: OpenFile) => continues(await contentOf(open), position)
-      if (await OpenFile.use(other.path, this.#context.signal, test).catch(() => false)) return true
+      const isOverwritten = sample !== undefined && !(await continues(content, sample))
+      const next = await sampleOf(content)
+      // Its visit can run at the same time.
+      if (file.position !== undefined || file.sample !== sample) return
+      if (isOverwritten) this.#inventory.noteOverwritten(file)
+      Object.assign(file, { sample: next, sampledAt: open.stats, overheadBytes: content.holeBytes })
     }
-    return false
+    await this.#held.preview(file, takeSample).catch(ignoreUnreadable)
   }
 
-  async #read(file: TrackedFile, open: OpenFile, isSettled: boolean, cause: Cause): Promise<Doubt | undefined> {
-    const { options, positions } = this.#context
+  async #read(
+    file: TrackedFile,
+    open: OpenFile,
+    isSettled: boolean,
+    cause: Cause,
+    sample?: Sample,
+  ): Promise<Doubt | undefined> {
+    const { positions } = this.#context
     const inventory = this.#inventory
-    const location = { ...inventory.inodeOf(file), ...placeOf(file.name) }
     let position = inventory.heldBy(file)
 
     // A gzip file that was stored to its end is not decompressed again at a start or a rename.
     if (open.gzipHash !== '' && open.gzipHash === position?.gzipHash) {
       file.overheadBytes = open.size - position.offset
+      const location = { ...inventory.inodeOf(file), ...placeOf(file.name) }
       const { head, marks, gzipHash, offset, check } = position
       await this.#relocate(position, { ...location, head, marks, gzipHash, offset, check })
       return undefined
@@ -125,37 +120,67 @@ export class Visitor {
     const content = await contentOf(open, file.overheadBytes)
     file.overheadBytes = open.size - content.size
     if (content.size === 0) return undefined
-    const keepsRest = options.unterminated === 'keep' && isSettled
-    const origins = [...(location.isRotated ? [withoutRotationSuffix(file.path)] : []), ...namesWithoutDate(file.path)]
-    const origin = origins.map(path => inventory.fileAt(path)).find(other => other !== undefined && other !== file)
-    const active = origin && { path: origin.path, stem: placeOf(origin.name).stem }
-    const subject: Subject = { ...location, path: file.path, content, isSettled, keepsRest, active }
+    const subject = this.subjectOf(file, content, isSettled)
 
-    let wasMissing = false
-    if (position === undefined || !(await continuesOwn(subject, position, positions))) {
+    const isOverwritten = sample !== undefined && !(await continues(content, sample))
+    if (position !== undefined && !isOverwritten && (await continuesOwn(subject, position, positions))) {
+      if (mayHaveReusedInode(subject, position)) this.#logTakeover(subject, position)
+    } else {
       if (cause === 'event') throw new FileChanged()
+      if (isOverwritten || !isUnstored(file)) {
+        inventory.noteOverwritten(file)
+        if (cause === 'listing' && !subject.isRotated) throw new Overwritten()
+      }
       inventory.release(file)
       file.position = undefined
-      const found = await this.#identify(file.path, subject)
+      const found = await this.identify(subject)
       if (found !== undefined && 'reason' in found) return found
       if (found === undefined && !positions.hasRoom) return noRoom(positions.otherNames)
+      if (found !== undefined) this.#logTakeover(subject, found)
       position = found ?? positions.create()
-      wasMissing = position.missingSince !== undefined
       inventory.assign(file, position)
     }
+    return this.#storeListed(file, open, subject, position)
+  }
 
-    this.#logTakeover(file.path, subject, position, wasMissing)
+  async #storeListed(
+    file: TrackedFile,
+    open: OpenFile,
+    subject: Subject,
+    position: Position,
+  ): Promise<Doubt | undefined> {
+    const { options, signal } = this.#context
+    const inventory = this.#inventory
+    const { content, isSettled } = subject
+    let hasEnded = isSettled || options.recordStart === undefined
     if (content.size > position.offset) {
-      if (!options.once && !isSettled && !content.gzipHash) await this.held.hold(file)
+      const successor = hasEnded ? undefined : successorOf(file, inventory)
+      if (successor !== undefined)
+        hasEnded = (await endsBefore(successor, open, content, signal)) && endsEarly(file, content)
       await open.sync()
     }
-    await this.#store(file.path, subject, position)
-    return content.size > position.offset ? unterminated(content.size - position.offset) : undefined
+    inventory.noteStored(file, position)
+    await this.store(subject, position, hasEnded, () => inventory.noteStored(file, position))
+
+    const rest = content.size - position.offset
+    if (rest === 0) return undefined
+    const sample = hasEnded ? undefined : await sampleOf(content, position.offset)
+    if (sample === undefined) return unterminated(rest)
+    if (file.position === position) Object.assign(file, { sample, sampledAt: open.stats })
+    return openRecord(rest)
+  }
+
+  subjectOf(file: TrackedFile, content: Content, isSettled: boolean): Subject {
+    const { path, name } = file
+    const keepsRest = this.#context.options.unterminated === 'keep' && isSettled
+    const other = activeOf(file, this.#inventory)
+    const active = other && { path: other.path, stem: placeOf(other.name).stem }
+    return { ...this.#inventory.inodeOf(file), ...placeOf(name), path, name, content, isSettled, keepsRest, active }
   }
 
   /** Returns undefined for a new file. */
-  async #identify(path: string, subject: Subject): Promise<Position | Doubt | undefined> {
-    const { options, positions, signal, notify } = this.#context
+  async identify(subject: Subject): Promise<Position | Doubt | undefined> {
+    const { options, positions, signal } = this.#context
     const verdict = await identify(subject, positions.all, signal)
     if (verdict.kind === 'continues') return verdict.position
 
@@ -164,48 +189,35 @@ export class Visitor {
       if (verdict.doubt.reason !== 'edited' || options.edited !== 'store') return verdict.doubt
       replaced = verdict.doubt.position
     }
-    if (replaced !== undefined && positions.hasRoom)
-      notify('warn', { path, offset: replaced.offset }, 'a file was replaced, and is stored from its start')
+    if (replaced !== undefined && positions.hasRoom) this.#losses.noteReplaced(replaced, subject.path)
     return undefined
   }
 
-  /** The start of a file is skipped because another file had it. Only parts of the two were compared, so say so. */
-  #logTakeover(path: string, subject: Subject, position: Position, wasMissing: boolean): void {
-    const { offset } = position
-    if (offset === 0) return
-    const { notify } = this.#context
-    const isOtherInode = !mayBeSameFile(subject, position)
-    const isSmall = offset < PROOF_BYTES
-    const isOtherName = subject.stem !== position.stem && (isSmall || subject.active?.stem !== position.stem)
-    // A rotated or deleted file rarely grows, so this may be a later file whose writer has repeated itself.
-    const wasFinished = wasMissing || (position.isRotated && (isSmall || !subject.isRotated))
-    const mayRepeat = isOtherInode && wasFinished && !isRotatedCopy(subject, position)
-
-    if (isOtherInode && subject.content.size === offset) {
-      this.counts.skippedFiles++
-      const level = !isSmall && isRotatedCopy(subject, position) ? 'info' : 'warn'
-      notify(level, { path, offset }, 'a new file has the bytes of a stored one, and is skipped')
-    } else if (isOtherName ? isOtherInode || (isSmall && !isSameFile(subject, position)) : mayRepeat) {
-      notify('warn', { path, offset }, 'a file is taken for a renamed copy')
-    }
+  #logTakeover(subject: Subject, position: Position): void {
+    const { clock, settleMs, notify } = this.#context
+    const { isSkipped, level, message } = describeTakeover(subject, position, clock.monotonic() - settleMs)
+    if (isSkipped) this.counts.skippedFiles++
+    notify(level, { path: subject.path, offset: position.offset }, message)
   }
 
-  async #store(path: string, subject: Subject, position: Position): Promise<void> {
+  /** Appends what follows the position. `hasEnded` says whether the last record is complete. */
+  async store(subject: Subject, position: Position, hasEnded: boolean, onProgress: () => void): Promise<void> {
     const { log, clock, positions, notify, options } = this.#context
-    const { content, keepsRest, active } = subject
-    // A writer that has begun the successor has ended its last record here.
-    const successor = active && this.#inventory.fileAt(active.path)
-    const isSettled = subject.isSettled || (successor !== undefined && successor.stats.size > 0n)
-    const reading = { ...options, log, clock, path, keepsRest, isSettled }
-    const warnOfZeros = (offset: number) => notify('warn', { path, offset }, 'a file has a run of zero bytes')
+    const { path, content, keepsRest } = subject
+    const reading = { ...options, log, clock, path, keepsRest, hasEnded }
+    const logZeros = (level: 'info' | 'warn', offset: number) =>
+      notify(level, { path, offset }, 'a file has a run of zero bytes')
 
     for await (const batch of readBatches(content, position, reading)) {
-      if (position.offset === 0 && content.holeBytes > 0) warnOfZeros(0)
-      if (batch.zerosAt !== undefined) warnOfZeros(batch.zerosAt)
+      // After an earlier file of this name, zeros at the start are the hole that copytruncate leaves.
+      if (position.offset === 0 && content.holeBytes > 0)
+        logZeros(positions.all.some(({ stem }) => stem === subject.stem) ? 'info' : 'warn', 0)
+      if (batch.zerosAt !== undefined) logZeros('warn', batch.zerosAt)
       await positions.append(position, fingerprintAt(batch, subject, position), batch.entries, () => {
         this.counts.entries += batch.entries.length
         this.counts.invalidLines += batch.invalidLines
       })
+      onProgress()
 
       // The log's queue can be larger than a bounded log. Lines that do not fit yet are safer in their file.
       this.#queuedBytes += batch.bytes

@@ -8,7 +8,8 @@ import { type Stats, statOf, watchFolder } from './system.js'
 const GATHER_MS = 100
 /**
  * A program such as nginx causes an event for each line. Once the events of one pause cost more than a listing would, the
- * folder is *flooded*: it is not watched until the next listing, which follows after this time, or sooner if a file has come or gone.
+ * folder is *flooded*: it is not watched until the next listing. That follows after this time, or sooner if a check after
+ * each GATHER_MS finds that waiting could cost lines.
  */
 const FLOODED_GATHER_MS = 500
 const MIN_FLOOD_EVENTS = 16
@@ -17,6 +18,11 @@ const MIN_FLOOD_EVENTS = 16
 export interface ListingTimes {
   readonly earliest: number
   readonly latest: number
+}
+
+interface KnownPath {
+  readonly path: string
+  readonly stats: Stats
 }
 
 export class Watcher {
@@ -30,6 +36,7 @@ export class Watcher {
   /** Since the last listing or pause began. */
   #events = 0
   #maxEvents = MIN_FLOOD_EVENTS
+  #isFlooded = false
   #wake: (() => void) | undefined
 
   constructor(clock: Clock, signal: AbortSignal) {
@@ -38,8 +45,9 @@ export class Watcher {
   }
 
   /** Watches these folders, and no others. `fileCount` is what a listing of them has to examine. */
-  watch(folders: ReadonlyMap<string, Stats>, fileCount = 0): void {
-    if (folders.size > 0) this.#folders = folders
+  watch(folders: ReadonlyMap<string, Stats>, fileCount: number): void {
+    this.#folders = folders
+    this.#isFlooded = false
     this.#events = 0
     this.#maxEvents = MIN_FLOOD_EVENTS + folders.size + fileCount / 2
     // A watch ends with its folder, so one that was created again needs a new watch.
@@ -61,7 +69,8 @@ export class Watcher {
   }
 
   close(): void {
-    this.watch(new Map())
+    for (const stop of this.#watches.values()) stop()
+    this.#watches.clear()
   }
 
   requestListing(): void {
@@ -74,8 +83,11 @@ export class Watcher {
     this.#written.clear()
   }
 
-  /** Resolves with the paths that were written to, or with undefined once a listing is due. */
-  async next({ earliest, latest }: ListingTimes): Promise<ReadonlySet<string> | undefined> {
+  /**
+   * Resolves with the paths that were written to, or with undefined once a listing is due. `exposed` returns the files
+   * whose changes must not wait, even in a flood.
+   */
+  async next({ earliest, latest }: ListingTimes, exposed: () => KnownPath[]): Promise<ReadonlySet<string> | undefined> {
     const clock = this.#clock
     const pause = (delayMs: number) => {
       this.#signal.throwIfAborted()
@@ -83,9 +95,11 @@ export class Watcher {
     }
     this.#events = 0
     await pause(GATHER_MS)
-    for (let waitedMs = GATHER_MS; this.#watches.size === 0 && waitedMs < FLOODED_GATHER_MS; waitedMs += GATHER_MS) {
-      if (await this.#hasFolderChanged()) break
-      await pause(GATHER_MS)
+    if (this.#isFlooded) {
+      const end = Math.min(latest, clock.monotonic() + FLOODED_GATHER_MS - GATHER_MS)
+      // A folder's modification time changes when a file is created, renamed or deleted in it.
+      const known = [...Array.from(this.#folders, ([path, stats]) => ({ path, stats })), ...exposed()]
+      while (clock.monotonic() < end && !(await hasAnyChanged(known))) await pause(GATHER_MS)
     }
     for (;;) {
       this.#signal.throwIfAborted()
@@ -100,17 +114,12 @@ export class Watcher {
     }
   }
 
-  /** A folder's modification time changes when a file is created, renamed or deleted in it. */
-  async #hasFolderChanged(): Promise<boolean> {
-    for (const [path, { mtimeNs }] of this.#folders)
-      if ((await statOf(path).catch(() => undefined))?.mtimeNs !== mtimeNs) return true
-    return false
-  }
-
   #onEvent(folder: string, writtenName: string | undefined): void {
-    const isFlooded = writtenName !== undefined && ++this.#events > this.#maxEvents
-    if (isFlooded) this.close()
-    if (isFlooded || writtenName === undefined) this.requestListing()
+    if (writtenName !== undefined && ++this.#events > this.#maxEvents) {
+      this.#isFlooded = true
+      this.close()
+    }
+    if (this.#isFlooded || writtenName === undefined) this.requestListing()
     else this.#written.add(join(folder, writtenName))
     this.#wake?.()
   }
@@ -129,4 +138,9 @@ export class Watcher {
       this.#wake = wake
     })
   }
+}
+
+async function hasAnyChanged(known: readonly KnownPath[]): Promise<boolean> {
+  const current = await Promise.all(known.map(({ path }) => statOf(path).catch(() => undefined)))
+  return known.some(({ stats }, i) => stats.mtimeNs !== current[i]?.mtimeNs || stats.size !== current[i].size)
 }

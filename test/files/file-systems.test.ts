@@ -113,6 +113,19 @@ describe('followFiles()', () => {
     await eventually(() => expect(wal.committedIndex).toBe(1))
   })
 
+  it("does not take a busy file for settled if the file server's clock is behind", async () => {
+    const { wal, path, follow, scanned, stored } = await setUp()
+    await alterStats(({ ctimeMs }) => ({ ctimeMs: ctimeMs - 86_400_000n }))
+    fs.writeFileSync(path('a.log'), 'a')
+    follow({ unterminated: 'keep', settleMs: 600_000 })
+    for (const part of ['b', 'c\n']) {
+      await scanned()
+      fs.appendFileSync(path('a.log'), part)
+    }
+    await wal.waitForCommit(1)
+    expect(await stored()).toEqual(['abc'])
+  })
+
   it('refuses a file that it may not open, even if the file never settles', async () => {
     const { wal, path, follow, run } = await setUp()
     const allow = deny('open', path('a.log'))

@@ -205,7 +205,7 @@ describe('the call', () => {
       onOwner: async (wal, signal) => void (await followFiles(wal, inbox, { ...ALL, signal })),
     })
     onTestFinished(() => shared.close())
-    await expect(followFiles(shared as never, inbox, ALL)).rejects.toThrow('onOwner')
+    await expect(followFiles(shared as never, inbox, ALL)).rejects.toThrow(/a log from openWal.*onOwner/)
     expect((await shared.tail({ from: 1 }).next()).value).toMatchObject({ data: 'a' })
   })
 })

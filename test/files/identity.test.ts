@@ -113,6 +113,32 @@ describe('which file is which', () => {
     expect((await stored()).filter(line => line !== 'header')).toEqual(['a', 'b'])
   })
 
+  it('compares two present files by their sizes, however little of the first is stored', async () => {
+    const { path, run } = await setUp()
+    const content = `a\n${'b'.repeat(2000)}`
+    fs.writeFileSync(path('a.log'), content)
+    await run()
+    fs.writeFileSync(path('b.log'), content)
+    expect((await run()).entries).toBe(0)
+  })
+
+  it('refuses a new name for a stored file, but not for other files', async () => {
+    const { path, run } = await setUp()
+    for (const name of ['a', 'b']) fs.writeFileSync(path(name), 'ok\n')
+    await run({ name: 'first', match: /a/ })
+    await expect(run()).rejects.toMatchObject({ code: 'WAL_MISMATCH', message: expect.stringContaining("'first'") })
+    expect((await run({ match: /b/ })).entries).toBe(1)
+  })
+
+  it.each(['\ufeff', ''])('refuses UTF-16 in both byte orders (%#)', async mark => {
+    const { path, run } = await setUp()
+    const bytes = Buffer.from(`${mark}line\n`, 'utf16le')
+    fs.writeFileSync(path('little'), bytes)
+    fs.writeFileSync(path('big'), bytes.swap16())
+    const refusal = { isRefused: true, message: expect.stringContaining('UTF-16') }
+    expect(await run()).toMatchObject({ entries: 0, unread: [refusal, refusal] })
+  })
+
   it('lists earlier cumulative exports as copies, also after a restart', async () => {
     const { path, run } = await setUp()
     for (let day = 1; day <= 3; day++) {
@@ -134,6 +160,30 @@ describe('which file is which', () => {
 })
 
 describe('gzip', () => {
+  it.each([
+    ['a.log-1', 'a.log-1.gz', 2],
+    ['a.log-1', 'a.log-1.gz', 200],
+    ['a.log.gz', 'a.log', 2],
+  ])('takes %s and then %s with the same %i lines for one file', async (first, second, count) => {
+    const { wal, path, run, warnings } = await setUp()
+    for (const name of [first, second]) {
+      fs.writeFileSync(path(name), name.endsWith('.gz') ? gzipSync(lines('a', count)) : lines('a', count))
+      await run()
+    }
+    expect([reasons(await run()), wal.lastIndex, warnings()]).toEqual([[['copy', false]], count, []])
+  })
+
+  it('lets a last line wait for its newline, and reports it', async () => {
+    const { path, run, stored, warnings } = await setUp()
+    for (const member of ['a\nb', 'c\nd']) {
+      fs.appendFileSync(path('a.gz'), gzipSync(member))
+      expect(reasons(await run())).toEqual([['unterminated', false]])
+    }
+    expect(warnings()).toContain('a file is not read to its end')
+    await run({ unterminated: 'keep' })
+    expect(await stored()).toEqual(['a', 'bc', 'd'])
+  })
+
   it('reads gzip with several members, and no line of a damaged or otherwise compressed file', async () => {
     const { path, run } = await setUp()
     const whole = gzipSync(lines('a', 30_000))

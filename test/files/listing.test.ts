@@ -30,7 +30,7 @@ it.runIf(canLinkFiles())('logs a link into a missing folder, which does not fail
 it.runIf(canLinkDirectories())(
   'lists folders that all link to each other under a bounded number of paths',
   async () => {
-    const { inbox, wal, path } = await setUp()
+    const { inbox, wal, path, run } = await setUp()
     const names = [...'abcdef']
     for (const name of names) fs.mkdirSync(path(name))
     for (const name of names) {
@@ -45,6 +45,7 @@ it.runIf(canLinkDirectories())(
     // The 7 real folders, and 8 paths for each of the 30 links. There are 1,957 paths without a loop.
     expect(first.folders.size).toBeLessThanOrEqual(7 + 8 * 30)
     expect(second.keys).toEqual(first.keys)
+    expect((await run()).unread[0]!.message).toContain('match selects')
   },
 )
 

@@ -1,13 +1,28 @@
 import * as fs from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { onTestFinished, vi } from 'vitest'
+import { gzipSync } from 'node:zlib'
+import { expect, onTestFinished, vi } from 'vitest'
 import { type FilesReport, type FollowFilesOptions, followFiles } from '../../src/files/index.js'
+import { Inventory } from '../../src/files/inventory.js'
 import { openWal, text, type Wal } from '../../src/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
 export const ALL = { name: 'all', match: /./ }
+export const NEVER_SETTLES = { settleMs: 600_000 }
+
+export const rotations = {
+  rename: fs.renameSync,
+  compress(file: string, rotated: string) {
+    fs.writeFileSync(`${rotated}.gz`, gzipSync(fs.readFileSync(file)))
+    fs.rmSync(file)
+  },
+  copytruncate(file: string, rotated: string) {
+    fs.writeFileSync(rotated, fs.readFileSync(file))
+    fs.truncateSync(file)
+  },
+}
 
 export const lines = (name: string, count: number) =>
   Array.from({ length: count }, (_, i) => `${name} ${i} ......\n`).join('')
@@ -41,12 +56,20 @@ export async function setUp(options: object = {}) {
     open,
     path: (name: string) => join(inbox, name),
     stored: () => storedIn(wal),
+    logged,
     warnings: () => logged.filter(line => line.level === 'warn' && 'path' in line).map(line => line.message),
 
     /** One call with `once`, for which every file has settled. */
     async run(more?: Partial<FollowFilesOptions>, log = wal) {
       await sleep(3)
       return followFiles(log, inbox, { ...ALL, once: true, settleMs: 1e-3, ...more })
+    },
+
+    /** Resolves once the running call has begun and completed another scan. */
+    async scanned() {
+      const endOfScan = vi.spyOn(Inventory.prototype, 'noteMissing')
+      await eventually(() => expect(endOfScan.mock.calls.length).toBeGreaterThan(1))
+      endOfScan.mockRestore()
     },
 
     /** Starts a call, and returns a function that ends it. */

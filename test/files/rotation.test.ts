@@ -3,20 +3,9 @@ import { join } from 'node:path'
 import { gzipSync } from 'node:zlib'
 import { describe, expect, it } from 'vitest'
 import { canLinkFiles } from '../helpers/platform.js'
-import { lines, reasons, setUp } from './rig.js'
+import { lines, reasons, rotations, setUp } from './rig.js'
 
 describe('a job that writes the same bytes each night', () => {
-  const rotations = {
-    compress(file: string, rotated: string) {
-      fs.writeFileSync(`${rotated}.gz`, gzipSync(fs.readFileSync(file)))
-      fs.rmSync(file)
-    },
-    copytruncate(file: string, rotated: string) {
-      fs.writeFileSync(rotated, fs.readFileSync(file))
-      fs.truncateSync(file)
-    },
-  }
-
   it.each(['compress', 'copytruncate'] as const)('is stored under %s, also once old files are deleted', async how => {
     const { path, run } = await setUp()
     for (let night = 1; night <= 5; night++) {
@@ -65,6 +54,25 @@ describe('edits and rotation', () => {
     expect([report.entries, reasons(report)]).toEqual([0, [['edited', true]]])
   })
 
+  it('finds the original of a gzip file, although a longer deleted file has the same banner', async () => {
+    const { path, run } = await setUp()
+    fs.writeFileSync(path('a.log.1'), lines('banner', 20) + lines('busy', 2000))
+    fs.writeFileSync(path('a.log'), lines('banner', 20) + lines('quiet', 100))
+    await run()
+    fs.appendFileSync(path('a.log'), 'last\n')
+    rotations.compress(path('a.log'), path('a.log.1'))
+    fs.rmSync(path('a.log.1'))
+    expect(await run()).toMatchObject({ entries: 1, unread: [] })
+  })
+
+  it('refuses a mirrored file that has lost its end and has new lines', async () => {
+    const { path, run } = await setUp()
+    fs.writeFileSync(path('a.log.1'), lines('a', 3000))
+    await run()
+    fs.writeFileSync(path('a.log.1'), lines('a', 2000) + lines('boot', 5))
+    expect((await run()).unread).toMatchObject([{ isRefused: true, message: expect.stringContaining('lost its end') }])
+  })
+
   it('does not take a new file for an edit of a deleted rotated one with the same banner', async () => {
     const { path, run } = await setUp()
     for (let day = 1; day <= 5; day++) {
@@ -75,6 +83,18 @@ describe('edits and rotation', () => {
       fs.rmSync(path(`a.log.${day - 2}`), { force: true })
       expect(await run()).toMatchObject({ entries: 100, unread: [] })
     }
+  })
+})
+
+describe('a date before the extension', () => {
+  it.each([2, 2000])('marks the copy of a file with %i lines, even if a line was read after the copy', async count => {
+    const { path, run } = await setUp()
+    fs.writeFileSync(path('a.log'), lines('a', count + 1))
+    await run()
+    fs.writeFileSync(path('a__2026-01-01_00-00-00.log'), lines('a', count))
+    fs.truncateSync(path('a.log'))
+    const report = await run()
+    expect([report.entries, reasons(report)]).toEqual([0, [['copy', false]]])
   })
 })
 

@@ -1,0 +1,126 @@
+/* Stores the last lines of files that have left the folder or were truncated, from a descriptor or from a sample. */
+import { contentOf } from './content.js'
+import type { Context } from './context.js'
+import { continues, type Known, mayBeSameFile, prefixOf } from './fingerprint.js'
+import type { HeldFiles } from './held.js'
+import { provesTooLittle, type Subject } from './identity.js'
+import { type Departure, type Inventory, isOlder, isUnstored, type TrackedFile } from './inventory.js'
+import type { Losses } from './losses.js'
+import { FileChanged, ignoreUnreadable, OpenFile } from './open-file.js'
+import type { Position } from './positions.js'
+import { endsEarly } from './rotation.js'
+import type { Visitor } from './visitor.js'
+
+export class DepartedReader {
+  readonly #context: Context
+  readonly #inventory: Inventory
+  readonly #held: HeldFiles
+  readonly #losses: Losses
+  readonly #visitor: Visitor
+
+  constructor(context: Context, inventory: Inventory, held: HeldFiles, losses: Losses, visitor: Visitor) {
+    this.#context = context
+    this.#inventory = inventory
+    this.#held = held
+    this.#losses = losses
+    this.#visitor = visitor
+  }
+
+  /** Call it before the listed files are visited. Returns false if the folder must be listed again. */
+  async readAll(): Promise<boolean> {
+    const held = this.#held
+    const { departures, listing } = this.#inventory
+    try {
+      for (const departure of [...departures])
+        if (!held.isReading(departure)) await this.#readSample(departure).catch(unlessChanged)
+      for (const file of held.departed()) {
+        // A listing can miss a file that is being renamed.
+        if (listing.files.has(file.key)) await held.release(file)
+        else if (!(await held.borrow(file, open => this.#readOpen(file, open)).catch(unlessChanged)))
+          await held.close(file)
+      }
+      return true
+    } catch (error) {
+      ignoreUnreadable(error)
+      return false
+    }
+  }
+
+  async #readSample(departure: Departure): Promise<void> {
+    const { sample, stats } = departure
+    if (sample?.content === undefined || departure.safeBytes >= sample.offset) return
+    const file = { ...departure.file, position: departure.position, sample, stats }
+    const subject = this.#visitor.subjectOf(file, sample.content, false)
+    const position = await this.#positionOf(file, subject)
+    if (position === undefined) return
+    await this.#visitor.store(subject, position, true, () =>
+      Object.assign(departure, { position, safeBytes: position.offset }),
+    )
+  }
+
+  /** Returns whether the file must stay open. */
+  async #readOpen(file: TrackedFile, open: OpenFile): Promise<boolean> {
+    const inventory = this.#inventory
+    const isInDoubt = isUnstored(file) && file.doubt !== undefined && file.doubt.reason !== 'unterminated'
+    if (isInDoubt || open.stats.size < file.stats.size) return false
+    inventory.observe(file, open.stats)
+    const isSettled = inventory.isSettled(file)
+    const content = await contentOf(open, file.overheadBytes)
+    if (file.sample !== undefined && !(await continues(content, file.sample))) return false
+    if (file.position !== undefined) this.#losses.noteKnownEnd(file.position)
+    if (content.size === file.storedBytes) return !isSettled
+
+    const subject = this.#visitor.subjectOf(file, content, isSettled)
+    const position = await this.#positionOf(file, subject)
+    if (position === undefined) {
+      file.sample = await prefixOf(content)
+      inventory.depart(file, content.size)
+      return false
+    }
+    inventory.assign(file, position)
+    this.#losses.noteKnownEnd(position)
+    await open.sync()
+    const hasEnded = isSettled || endsEarly(file, content)
+    await this.#visitor.store(subject, position, hasEnded, () => inventory.noteStored(file, position))
+    return !isSettled
+  }
+
+  /** Returns undefined if the bytes must be left to a listed file, or abandoned. */
+  async #positionOf(file: TrackedFile, subject: Subject): Promise<Position | undefined> {
+    const { positions } = this.#context
+    if (isUnstored(file)) {
+      const seen = { ...subject, ...(file.sample ?? (await prefixOf(subject.content))) }
+      if (!positions.hasRoom || (await this.#isOutranked(file, seen))) return undefined
+      return (await this.#visitor.identify(subject)) === undefined ? positions.create() : undefined
+    }
+    const position = file.position!
+    const isOwn = position.holder === undefined && position.producerId !== undefined && mayBeSameFile(subject, position)
+    if (!isOwn || !(await continues(subject.content, position))) return undefined
+    return (await this.#isOutranked(file, position)) ? undefined : position
+  }
+
+  /** Whether a listed file continues the position. If the position moved past that file, it would look edited. */
+  async #isOutranked(file: TrackedFile, position: Known): Promise<boolean> {
+    const inventory = this.#inventory
+    // A copy of the sampled bytes may already have a position of its own.
+    const mayContinue = (other: TrackedFile) =>
+      isUnstored(other) ? inventory.isDue(other) : file.sample !== undefined && !isOlder(other.stats, file.stats)
+    for (const other of inventory.files.filter(mayContinue)) {
+      const outranks = await OpenFile.use(other.path, this.#context.signal, async open => {
+        if (!inventory.isInodeOf(other, open.stats)) throw new FileChanged()
+        const subject = this.#visitor.subjectOf(other, await contentOf(open, other.overheadBytes), false)
+        // What is stored may be no more than a banner, which the next file of this name repeats.
+        const known = other.path === file.path || !isUnstored(other) ? { ...position, ...file.sample } : position
+        return !provesTooLittle(subject, known) && continues(subject.content, known)
+      }).catch(unlessChanged)
+      if (outranks) return true
+    }
+    return false
+  }
+}
+
+/** For `catch()`: ignores a file that cannot be read, unless another listing would help. */
+function unlessChanged(error: unknown): undefined {
+  if (error instanceof FileChanged) throw error
+  return ignoreUnreadable(error)
+}

@@ -1,0 +1,67 @@
+/* Relates a rotated file to its successor, which decides the order of reading and ends the file's last record. */
+import { type Content, contentOf } from './content.js'
+import { continues, prefixOf } from './fingerprint.js'
+import { type Inventory, isUnstored, type TrackedFile } from './inventory.js'
+import { hasLaterDate, isGzipPair, namesWithoutDate, withoutRotationSuffix } from './names.js'
+import { ignoreUnreadable, OpenFile } from './open-file.js'
+
+/** The listed file that has this one's path without the number or date. */
+export function activeOf(file: TrackedFile, inventory: Inventory): TrackedFile | undefined {
+  return [withoutRotationSuffix(file.path), ...namesWithoutDate(file.path)]
+    .map(path => inventory.fileAt(path))
+    .find(other => other !== undefined && other !== file && !isGzipPair(other.path, file.path))
+}
+
+/** The file that has taken this one's place, by the names or by a rename that this call has seen. */
+function replacementOf(file: TrackedFile, inventory: Inventory): TrackedFile | undefined {
+  const other = activeOf(file, inventory) ?? inventory.fileAt(file.firstPath)
+  return other === file ? undefined : other
+}
+
+/** The due files, oldest first. But a new file follows its rotated ones, because copying can give those a later time. */
+export function inReadingOrder(inventory: Inventory): TrackedFile[] {
+  const due = inventory.due()
+  const replacements = due.map(file => replacementOf(file, inventory))
+  const replacing = new Set(replacements)
+  const predecessorsOf = (file: TrackedFile) =>
+    isUnstored(file) && replacing.has(file) ? due.filter((_, i) => replacements[i] === file) : []
+  return [...new Set(due.flatMap(file => [...predecessorsOf(file), file]))]
+}
+
+/** The file that the writer has gone on to, if that has bytes. It may have been rotated too. */
+export function successorOf(file: TrackedFile, inventory: Inventory): TrackedFile | undefined {
+  const replacement = replacementOf(file, inventory)
+  // The time of a gzip file can be that of its compression.
+  const isGzip = file.name.endsWith('.gz')
+  const isWrittenSince = ({ stats }: TrackedFile) => stats.size > 0n && (isGzip || stats.mtimeNs >= file.stats.mtimeNs)
+  if (replacement !== undefined && isWrittenSince(replacement)) return replacement
+
+  const isRotatedLater = (other: TrackedFile) =>
+    replacement?.stats.size === 0n &&
+    other.stats.mtimeNs > file.stats.mtimeNs &&
+    activeOf(other, inventory) === replacement
+  const isDated = /\d{4}/.test(file.name)
+  return inventory.files.find(
+    other => isWrittenSince(other) && (isRotatedLater(other) || (isDated && hasLaterDate(other.name, file.name))),
+  )
+}
+
+/** A rotation or a departure ends a file's last record only once. If the file grows after that, it still has a writer. */
+export function endsEarly(file: TrackedFile, content: Content): boolean {
+  file.endedAt ??= content.size
+  return file.endedAt === content.size
+}
+
+/**
+ * Whether `content` is all that the writer wrote before it went on to `successor`. Until copytruncate has truncated the
+ * original, that only looks like a successor, and the copy can end anywhere.
+ */
+export async function endsBefore(successor: TrackedFile, open: OpenFile, content: Content, signal: AbortSignal) {
+  const prefix = await prefixOf(content)
+  const hasOtherBytes = await OpenFile.use(successor.path, signal, async file => {
+    const other = await contentOf(file, successor.overheadBytes)
+    return other.size > 0 && !(await continues(other, prefix))
+  }).catch(ignoreUnreadable)
+  // This comes last, because the copy may have been completed since it was opened.
+  return hasOtherBytes === true && !(await open.hasGrown())
+}
