@@ -11,6 +11,7 @@ import { parseArgs } from 'node:util'
 
 const OUTPUT = 'build/soak'
 const PROGRAMS = ['crash', 'fuzz', 'kills', 'mutants']
+const CRASH = 'node --single-threaded-gc build/crash/test/system/crash/main.js'
 const MATRICES = ['loaders', 'streams', 'bundlers', 'runtimes', 'types', 'package-managers']
 /** A job that runs this long has hung, and fails. */
 const JOB_TIMEOUT_MS = 20 * 60_000
@@ -32,8 +33,20 @@ const seconds = Math.ceil(Math.min(60, minutes * 2))
 
 /** Each step returns its shell commands: a list, or a function of a seed if the step can be repeated without end. */
 const STEPS = {
-  crash: () => seed =>
-    `node --single-threaded-gc build/crash/test/system/crash/main.js --minutes ${seconds / 60} --seed ${seed}`,
+  crash: () => seed => `${CRASH} --minutes ${seconds / 60} --seed ${seed}`,
+  async faults() {
+    const { WORKLOADS } = await import(resolve('build/crash/test/system/crash/workloads.js'))
+    const { POLICIES } = await import(resolve('build/crash/test/system/crash/workload.js'))
+    const policies = rotate(Object.keys(POLICIES))
+    // Every workload has its turn before the first one runs again, with another policy.
+    return policies.flatMap((_, round) =>
+      rotate(WORKLOADS).map(({ name }, position) => {
+        const policy = policies[(round + position) % policies.length]
+        return `${CRASH} --only fault --stride 24 --workload ${name} --policy ${policy} --seed ${firstSeed + round}`
+      }),
+    )
+  },
+  claims: () => seed => `${CRASH} --only claims --minutes ${seconds / 60} --seed ${seed}`,
   corruption: () => seed =>
     `node build/crash/test/system/crash/structure/main.js --count ${seconds * 100} --seed ${seed}`,
   fuzz: () => seed => `node build/fuzz/test/system/fuzz/main.js --minutes ${seconds / 60} --seed ${seed}`,

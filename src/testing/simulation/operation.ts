@@ -26,7 +26,7 @@ export interface SimulatedOperation {
   readonly to?: string
   readonly position?: number
   readonly length?: number
-  /** Set on an open for direct reads. */
+  /** Set on an open for direct reads, and on those reads. */
   readonly direct?: boolean
   /** Set on an open with O_DSYNC, and on writes to that file. */
   readonly dsync?: boolean

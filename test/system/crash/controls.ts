@@ -5,10 +5,14 @@ export interface Control {
   edits: readonly { file: string; from: string; to: string }[]
   /** Command-line arguments for main.ts. */
   args: readonly string[]
+  /** The integration tier runs it too. The soak tier runs all. */
+  isInCi?: true
 }
 
 const crash = (...more: string[]) => ['--only', 'crash', '--states', '6000', ...more]
 const fault = (...more: string[]) => ['--only', 'fault', '--stride', '1', ...more]
+/** Starts at a seed that has shown the bug. If the timing of the log changes, a later one does. */
+const claims = (seed: number) => ['--only', 'claims', '--states', '3000', '--seed', `${seed}`]
 const corruption = (...more: string[]) => ['--only', 'corruption', '--stride', '5', ...more]
 
 /**
@@ -23,11 +27,13 @@ export const CONTROLS: readonly Control[] = [
       { file: 'src/testing/simulation/file.js', from: 'file.sync(before)', to: '' },
     ],
     args: crash(),
+    isInCi: true,
   },
   {
     name: 'directory fsync does nothing',
     edits: [{ file: 'src/testing/simulated.js', from: 'disk.syncDirectory(id, before)', to: '' }],
     args: crash(),
+    isInCi: true,
   },
   {
     name: 'the active segment is not synced',
@@ -39,6 +45,7 @@ export const CONTROLS: readonly Control[] = [
       },
     ],
     args: crash('--policy', 'fsync'),
+    isInCi: true,
   },
   {
     name: 'a rewritten segment is not synced',
@@ -264,5 +271,48 @@ export const CONTROLS: readonly Control[] = [
     name: 'a checkpoint is stored ahead of the log',
     edits: [{ file: 'src/consumers/checkpoints/checkpoint.js', from: 'await this.#ensureDurable(position);', to: ';' }],
     args: crash('--policy', 'never', '--workload', 'consume'),
+  },
+
+  // ---- Each of these needs a fault and an overlapping call, or two faults.
+  {
+    name: 'a wait succeeds after close() has discarded its entries',
+    edits: [{ file: 'src/log/writing/log-writer.js', from: 'this.#discardError = error;', to: ';' }],
+    args: claims(6),
+    isInCi: true,
+  },
+  {
+    name: 'an fsync is trusted beside one that fails',
+    edits: [
+      {
+        file: 'src/segments/writing/segment-writer.js',
+        from: 'async sync() {',
+        to: 'async sync() { return this.file.sync();',
+      },
+    ],
+    args: fault('--policy', 'interval'),
+    isInCi: true,
+  },
+  {
+    name: 'retention follows a checkpoint that is only in the page cache',
+    edits: [{ file: 'src/consumers/checkpoints/checkpoint.js', from: 'return this.#needsSync;', to: 'return false;' }],
+    args: fault('--policy', 'always', '--workload', 'consume'),
+    isInCi: true,
+  },
+  {
+    name: 'a tail that close() leaves behind ends normally',
+    edits: [
+      {
+        file: 'src/log/reading/base-cursor.js',
+        from: 'get #isLeftBehind() {',
+        to: 'get #isLeftBehind() { return false;',
+      },
+    ],
+    args: claims(4),
+    isInCi: true,
+  },
+  {
+    name: 'a new consumer starts at entries that retention is deleting',
+    edits: [{ file: 'src/log/writing/log-writer.js', from: 'return this.#removal;', to: 'return undefined;' }],
+    args: claims(48),
   },
 ]

@@ -11,6 +11,7 @@ async function exploreCrashes(states: number, ...more: string[]): Promise<void> 
   expect(await runSimulation('crash states explored', 'main.js', ...args)).toBeGreaterThanOrEqual(states)
 }
 
+/** Fails every fsync of a workload, and a sample of its other operations. */
 function injectFaults(...more: string[]): Promise<number> {
   return runSimulation('fault points tried', 'main.js', '--only', 'fault', '--stride', '24', '--threads', '1', ...more)
 }
@@ -46,6 +47,19 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
     expect(await injectFaults(...somePolicies)).toBeGreaterThan(IS_SOAK ? 500 : 100)
   })
 
+  it('does the same beside the background fsyncs of a sync interval', async () => {
+    expect(await injectFaults('--policy', 'interval', '--stride', '200')).toBeGreaterThan(80)
+  })
+
+  it('lets retention follow only a durable checkpoint, whichever fsync fails', async () => {
+    expect(await injectFaults('--workload', 'consume', '--policy', 'always', '--stride', '200')).toBeGreaterThan(80)
+  })
+
+  it('has stored what a promise claims at the moment when it resolves', async () => {
+    const args = ['--only', 'claims', '--states', '200', '--threads', '1']
+    expect(await runSimulation('copies checked against claims', 'main.js', ...args)).toBeGreaterThanOrEqual(200)
+  })
+
   it('returns the original data or a WalError after a bit flip', async () => {
     const tried = await runSimulation('corruptions tried', 'main.js', '--only', 'corruption', ...somePolicies)
     expect(tried).toBeGreaterThan(IS_SOAK ? 1000 : 300)
@@ -67,8 +81,7 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   })
 
   it('detects injected bugs', async () => {
-    // The soak step `controls` runs all of them.
-    const names = CONTROLS.slice(0, 3).map(({ name }) => name)
+    const names = CONTROLS.filter(({ isInCi }) => isInCi).map(({ name }) => name)
     expect(await runSimulation('negative controls caught', 'control.js', ...names)).toBe(names.length)
   })
 })

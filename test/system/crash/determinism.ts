@@ -1,5 +1,6 @@
 import crypto from 'node:crypto'
 import { syncBuiltinESMExports } from 'node:module'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { Random } from '../../../src/testing/simulation/random.js'
 
 /** Longer requests only fill reserve files. They are cached because generating them would dominate the run time. */
@@ -23,4 +24,9 @@ export function seedRandomBytes(seed: number): () => void {
   }
   replace(generate as typeof randomBytes)
   return () => replace(randomBytes)
+}
+
+/** Waits for event loop iterations, which unlike timers do not depend on the speed of the machine. */
+export async function turns(count: number): Promise<void> {
+  for (let turn = 0; turn < count; turn++) await nextTurn()
 }

@@ -1,9 +1,9 @@
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { Random } from '../../../src/testing/simulation/random.js'
-import { seedRandomBytes } from './determinism.js'
+import { seedRandomBytes, turns } from './determinism.js'
 import type { Scenario } from './explorer.js'
-import { FAULTS, type FaultKind } from './faults.js'
-import { Harness, type HarnessOptions } from './harness.js'
+import { FAULTS, type FaultKind, InjectedFault, REACTIONS } from './faults.js'
+import { Harness, type HarnessOptions, MAX_DELAY_TURNS } from './harness.js'
 import { Oracle } from './oracle.js'
 import { Violation } from './violation.js'
 import { POLICIES } from './workload.js'
@@ -37,9 +37,11 @@ type HarnessOverrides = Pick<HarnessOptions, 'fs' | 'oracle'> & Partial<HarnessO
 
 /** More operations than any workload performs. Guards against an endless loop. */
 const MAX_OPERATIONS = 3000
-const MAX_FAILURES = 5
+/** Lets the timers of retention fire. */
+const RETENTION_DELAY_MS = 1100
+
 export interface FaultEffort {
-  /** Inject at every nth operation. */
+  /** Inject at every nth operation. Each fsync of the workload fails regardless. */
   stride: number
   /** Number of crash images to recover with injected errors. */
   images: number
@@ -66,7 +68,7 @@ export class FaultLoop {
   async run(): Promise<FaultOutcome> {
     const faults = FAULTS.filter(({ name }) => this.#only === undefined || this.#only.fault === name)
     for (const kind of faults)
-      await this.#loop({ injection: 'run', fault: kind.name, step: 0 }, nth => this.#fail(kind, nth))
+      await this.#loop({ injection: 'run', fault: kind.name, step: 0 }, nth => this.#fail(kind, nth), kind.isExhaustive)
     const steps = await this.#countSteps()
     const { images } = this.#effort
     for (let i = 1; i <= images; i++) {
@@ -80,12 +82,16 @@ export class FaultLoop {
   }
 
   /** Repeats until `attempt` returns false, which means that its fault did not fire. */
-  async #loop(point: Omit<Point, 'nth'>, attempt: (nth: number) => Promise<boolean>): Promise<void> {
+  async #loop(
+    point: Omit<Point, 'nth'>,
+    attempt: (nth: number) => Promise<boolean>,
+    isExhaustive = false,
+  ): Promise<void> {
     const { failures } = this.#outcome
     const only = this.#only
     if (only !== undefined && (only.injection !== point.injection || only.step !== point.step)) return
-    const { stride } = this.#effort
-    for (let nth = only?.nth ?? 1 + (this.#scenario.seed % stride); failures.length < MAX_FAILURES; nth += stride) {
+    const stride = isExhaustive ? 1 : this.#effort.stride
+    for (let nth = only?.nth ?? 1 + (this.#scenario.seed % stride); failures.length === 0; nth += stride) {
       if (nth > MAX_OPERATIONS) throw new Error(`${point.injection} ${point.fault} does not terminate`)
       if (!(await this.#attempt({ ...point, nth }, attempt)) || only !== undefined) return
     }
@@ -107,41 +113,51 @@ export class FaultLoop {
     }
   }
 
-  async #fail({ fault }: FaultKind, nth: number): Promise<boolean> {
-    const fs = new SimulatedFileSystem({ seed: this.#scenario.seed })
-    const armed = fs.failNth(nth, fault)
-    const clearFaults = () => fs.clearFaults()
-    const harness = this.#createHarness({ fs, oracle: this.#emptyOracle(), clearFaults, slow: true })
-    if (this.#trace) this.#traceFaults(fs, armed)
-    await this.#scenario.workload.run(harness)
-    fs.clearFaults()
+  async #fail(kind: FaultKind, nth: number): Promise<boolean> {
+    const { seed, workload } = this.#scenario
+    const fault = new InjectedFault(kind.fault, nth)
+    // Consecutive seeds give each fault point every reaction.
+    const reaction =
+      kind.reaction ?? REACTIONS[(seed + FAULTS.indexOf(kind) + new Random(nth).below(1000)) % REACTIONS.length]
+    const harness = this.#createHarness({
+      fs: new SimulatedFileSystem({ seed }),
+      oracle: this.#emptyOracle(),
+      fault,
+      closesWhenPaused: reaction === 'closeWhenPaused',
+      slow: true,
+    })
+    const react = () => {
+      if (harness.isOpening || harness.wal.status !== 'open') return
+      if (reaction === 'sync') harness.sync()
+      if (reaction === 'close') harness.closeBetweenWaits()
+    }
+    // A process that is killed just after the failure cannot repair anything, and its successor does not know of it.
+    const kill = () => ({ fs: harness.fs.killImage({ seed: nth }), oracle: harness.oracle.afterPowerLoss() })
+    let killed: Promise<HarnessOverrides> | undefined
+    fault.onFire = operation => {
+      this.#trace?.(`fails: ${operation.kind} ${operation.path}, reaction: ${reaction}`)
+      queueMicrotask(react)
+      if (kind.isExhaustive) killed = turns(MAX_DELAY_TURNS + 1).then(kill)
+    }
+
+    await workload.run(harness)
+    await harness.settle()
+    fault.clear()
+    if (killed !== undefined) await this.#restartAndLosePower(this.#createHarness(await killed))
     await this.#checkDurability(harness, nth)
-    return armed.fired > 0
+    return fault.hasFired
   }
 
-  async #failRecovery({ fault }: FaultKind, nth: number, step: number): Promise<boolean> {
-    const image = await this.#imageAt(step)
-    const { fs } = image
-    const armed = fs.failNth(nth, fault)
-    const harness = this.#createHarness({ ...image, clearFaults: () => fs.clearFaults() })
-    if (this.#trace) this.#traceFaults(fs, armed)
+  async #failRecovery(kind: FaultKind, nth: number, step: number): Promise<boolean> {
+    const fault = new InjectedFault(kind.fault, nth)
+    fault.onFire = operation => this.#trace?.(`fails: ${operation.kind} ${operation.path}`)
+    const harness = this.#createHarness({ ...(await this.#imageAt(step)), fault, slow: true })
     await harness.open()
-    const { fired } = armed
-    fs.clearFaults()
+    fault.clear()
     harness.append()
     await harness.settle()
     await this.#checkDurability(harness, nth)
-    return fired > 0
-  }
-
-  #traceFaults(fs: SimulatedFileSystem, armed: { readonly fired: number }): void {
-    const { slow } = fs
-    let traced = 0
-    fs.slow = operation => {
-      if (armed.fired > traced) this.#trace?.(`fails: ${operation.kind} ${operation.path}`)
-      traced = armed.fired
-      return slow?.(operation)
-    }
+    return fault.hasFired
   }
 
   async #interrupt(injection: 'close' | 'abort', nth: number): Promise<boolean> {
@@ -152,7 +168,7 @@ export class FaultLoop {
       if (happened || harness.steps < nth || (injection === 'close' && harness.isOpening)) return
       happened = true
       if (injection === 'abort') controller.abort(new Error('aborted'))
-      else if (harness.wal?.status === 'open') harness.startClose()
+      else if (harness.wal?.status === 'open') harness.closeBetweenWaits()
     }
     const fs = new SimulatedFileSystem({ seed: this.#scenario.seed })
     const harness = this.#createHarness({
@@ -168,7 +184,7 @@ export class FaultLoop {
     return happened
   }
 
-  /** Checks that acknowledged entries survive a power loss, a kill and a clean shutdown. */
+  /** Checks that acknowledged entries survive a power loss, a kill, and a restart that a power loss follows. */
   async #checkDurability(harness: Harness, nth: number): Promise<void> {
     harness.observe()
     const { fs, oracle } = harness
@@ -176,10 +192,21 @@ export class FaultLoop {
     if (nth % 2 === 0) await this.#check({ fs: fs.crashImage({ seed: nth }), oracle: oracle.afterPowerLoss() })
     else await this.#check({ fs: fs.killImage({ seed: nth }), oracle: oracle.afterKill() })
     await harness.close()
-    await harness.open()
+    await this.#restartAndLosePower(harness)
     await harness.close()
-    // The reopen has read from the page cache, which hides the pages that a failed fsync has lost.
-    await this.#check({ fs: harness.fs.crashImage({ seed: 0 }), oracle: harness.oracle.afterPowerLoss() })
+  }
+
+  /** The page cache hides from a new process what a failed fsync has lost. Only power loss shows what it has built on. */
+  async #restartAndLosePower(harness: Harness): Promise<void> {
+    const { fs, oracle } = harness
+    await harness.open()
+    harness.append()
+    if (harness.random.chance(0.3)) harness.rotate()
+    harness.sync()
+    await harness.advanceClock(RETENTION_DELAY_MS)
+    await harness.settle()
+    harness.observe()
+    await this.#check({ fs: fs.crashImage({ seed: 0 }), oracle: oracle.afterPowerLoss() })
   }
 
   async #check(config: HarnessOverrides): Promise<void> {

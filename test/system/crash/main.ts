@@ -10,15 +10,15 @@ import { applyTuning, POLICIES, type PolicyName } from './workload.js'
 import { WORKLOADS } from './workloads.js'
 
 /*
- * Searches for violations of the durability guarantees. Without arguments, runs a short round of each kind.
+ * Searches for violations of the durability guarantees. Without arguments, runs a short round of each kind but claims.
  *
- *   --only crash|fault|corruption   run one kind only
- *   --states n                      crash states to explore (default 10000)
+ *   --only kind                     crash, fault, corruption or claims
+ *   --states n                      crash states to explore, or copies to check (default 10000)
  *   --minutes n                     run for this long instead
  *   --threads n                     worker threads (default 2)
  *   --seed n                        first seed (default 1)
- *   --stride n                      fail every nth operation, corrupt every nth byte
- *   --workload name, --policy name  run only these
+ *   --stride n                      fail every fsync and every nth other operation, corrupt every nth byte
+ *   --workload name, --policy name  run only these. Faults default to the workload 'mixed'
  *
  * Each failure prints the --at or --fault command that reproduces it.
  */
@@ -48,8 +48,11 @@ const LABELS: Record<Kind, string> = {
   crash: 'crash states explored',
   fault: 'fault points tried',
   corruption: 'corruptions tried',
+  claims: 'copies checked against claims',
 }
-const kinds = (Object.keys(LABELS) as Kind[]).filter(kind => values.only === undefined || values.only === kind)
+const kinds = (Object.keys(LABELS) as Kind[]).filter(kind =>
+  values.only === undefined ? kind !== 'claims' : values.only === kind,
+)
 
 const isReplay = values.at !== undefined || values.fault !== undefined
 // A replay that fails leaves its log open, and a tail would keep the process alive.
@@ -80,11 +83,11 @@ async function replayFault(scenario: ConstructorParameters<typeof FaultLoop>[0],
 }
 
 async function search(): Promise<boolean> {
-  const counts: Record<Kind, number> = { crash: 0, fault: 0, corruption: 0 }
+  const counts: Record<Kind, number> = { crash: 0, fault: 0, corruption: 0, claims: 0 }
   const failures: string[] = []
   const wanted = isQuick ? Number(values.states) : Number.POSITIVE_INFINITY
   const isOver = () => failures.length > 0 || (deadline !== undefined && Date.now() > deadline)
-  const jobs = plan(() => counts.crash < wanted)
+  const jobs = values.only === 'claims' ? planClaims(() => counts.claims < wanted) : plan(() => counts.crash < wanted)
   const work = async () => {
     const worker = new Worker(new URL('./worker.js', import.meta.url))
     for (let next = jobs.next(); !next.done && !isOver(); next = jobs.next()) {
@@ -100,6 +103,11 @@ async function search(): Promise<boolean> {
   for (const kind of kinds) console.log(`${LABELS[kind]}: ${counts[kind]}`)
   console.log(`violations: ${failures.length}, first seed ${firstSeed}, ${seconds()} s`)
   return failures.length === 0
+}
+
+/** The seed chooses the options of the log, so the policy only selects the internal tuning. */
+function* planClaims(needsMore: () => boolean): Generator<Job, void> {
+  for (let seed = firstSeed; needsMore(); seed++) yield { kind: 'claims', workload: '', policy: 'always', seed }
 }
 
 /** Yields workload and policy pairs with increasing seeds, until the time or the state count is reached. */

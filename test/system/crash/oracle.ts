@@ -115,6 +115,8 @@ export class Oracle {
   #isKnownShared = false
   /** After a tail truncation, a checkpoint may validly point past the end of the log. */
   #hasTailTruncation = false
+  /** Only a truncation may delete entries that the consumer holds. */
+  #hasHeadTruncation = false
   #backups = new Map<string, Backup>()
   /** The entries that a completed compaction has erased. Shared between copies, and replaced on write. */
   #erased: ReadonlySet<string> = new Set()
@@ -173,6 +175,9 @@ export class Oracle {
       throw new Violation(
         `recovered checkpoint ${index} is invalid: stored ${stored}, requested ${requested}, last index ${last}`,
       )
+    const { firstIndex } = this.current
+    if (firstIndex > index + 1 && !this.#hasHeadTruncation && !this.#hasTailTruncation)
+      throw new Violation(`retention has passed the recovered checkpoint ${index}: the log starts at ${firstIndex}`)
     // The recovered checkpoint may not be durable yet, so the lower bound stays.
     this.#checkpoint = { stored, requested: index }
   }
@@ -211,6 +216,7 @@ export class Oracle {
     const state = apply(this.current, change)
     this.#states.push(state)
     if (change.kind === 'truncateAfter' || change.kind === 'reset') this.#hasTailTruncation = true
+    if (change.kind === 'truncateBefore') this.#hasHeadTruncation = true
     const number = this.#states.length - 1
     if (change.kind !== 'append') return number
     if (this.#isKnownShared) this.#known = new Set(this.#known)
@@ -255,8 +261,16 @@ export class Oracle {
     this.headMayAdvance = true
   }
 
-  /** Marks the first `count` changes as committed, and optionally as durable. */
-  settle(count: number, { durable }: { durable: boolean }): void {
+  /** On a paused log, truncateBefore() overtakes the commits that wait for space. It then says nothing about them. */
+  truncateHeadEarly(index: number): void {
+    this.observe({ durableIndex: index - 1, committedIndex: index - 1 })
+    this.#states = this.#states.map(state => apply(state, { kind: 'truncateBefore', index }))
+  }
+
+  /** Marks the first `wanted` changes as committed, and optionally as durable. */
+  settle(wanted: number, { durable }: { durable: boolean }): void {
+    // The last change before a sync() or close() may have been withdrawn since.
+    const count = Math.min(wanted, this.accepted)
     this.#committed = Math.max(this.#committed, count)
     if (durable) this.#durable = Math.max(this.#durable, count)
   }
@@ -288,6 +302,7 @@ export class Oracle {
     const copy = new Oracle(this.current, this.headMayAdvance)
     copy.#checkpoint = this.#checkpoint
     copy.#hasTailTruncation = this.#hasTailTruncation
+    copy.#hasHeadTruncation = this.#hasHeadTruncation
     copy.#known = this.#known
     copy.#erased = this.#erased
     copy.#isKnownShared = this.#isKnownShared = true

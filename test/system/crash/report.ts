@@ -15,3 +15,7 @@ export function describeFaultFailure({ workload, policy, seed, point, message, s
   const command = `${SCRIPT} --workload ${workload} --policy ${policy} --seed ${seed} --fault '${at}'`
   return `${workload}, ${policy}, seed ${seed}, at ${at}: ${message}\n${stack}\nto reproduce: ${command}\n`
 }
+
+export function describeClaimFailure(seed: number, { message, stack }: Error): string {
+  return `claims, seed ${seed}: ${message}\n${stack}\nto reproduce: ${SCRIPT} --only claims --seed ${seed} --states 1\n`
+}

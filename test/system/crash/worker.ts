@@ -1,8 +1,9 @@
 import { parentPort } from 'node:worker_threads'
+import { checkClaims } from './claims/process.js'
 import { sweepCorruption } from './corruption.js'
 import { type Effort, Explorer } from './explorer.js'
 import { type FaultEffort, FaultLoop } from './fault-loop.js'
-import { describeFailure, describeFaultFailure } from './report.js'
+import { describeClaimFailure, describeFailure, describeFaultFailure } from './report.js'
 import { applyTuning, type PolicyName } from './workload.js'
 import { WORKLOADS } from './workloads.js'
 
@@ -10,10 +11,11 @@ export type Job = { workload: string; policy: PolicyName; seed: number } & (
   | { kind: 'crash'; effort: Effort }
   | { kind: 'fault'; effort: FaultEffort }
   | { kind: 'corruption'; stride: number }
+  | { kind: 'claims' }
 )
 
 export interface Result {
-  /** Number of crash states, fault points or corruptions. */
+  /** Number of crash states, fault points, corruptions or copies of the disk. */
   count: number
   failures: string[]
 }
@@ -31,6 +33,12 @@ async function run(job: Job): Promise<Result> {
 
 async function runJob(job: Job): Promise<Result> {
   const { policy, seed } = job
+  if (job.kind === 'claims') {
+    return checkClaims(seed).then(
+      count => ({ count, failures: [] }),
+      error => ({ count: 0, failures: [describeClaimFailure(seed, error)] }),
+    )
+  }
   if (job.kind === 'corruption') {
     const { corruptions, failures } = await sweepCorruption(policy, seed, job.stride)
     return { count: corruptions, failures: failures.map(failure => `${policy}, seed ${seed}: ${failure}`) }

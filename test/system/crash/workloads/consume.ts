@@ -1,10 +1,11 @@
 import type { Harness } from '../harness.js'
 import type { Workload } from '../workload.js'
 
-/** A named consumer that checkpoints and resumes after a restart. */
+/** A named consumer that checkpoints and resumes after a restart, while retention deletes what it has consumed. */
 export const consume: Workload = {
   name: 'consume',
-  options: () => ({ rotation: { maxEntries: 6 } }),
+  headMayAdvance: true,
+  options: () => ({ rotation: { maxEntries: 6 }, retention: { deleteConsumed: true, holdForConsumers: ['view'] } }),
   async run(harness: Harness): Promise<void> {
     await harness.open()
     for (let round = 0; round < 5; round++) {
