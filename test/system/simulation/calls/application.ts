@@ -111,7 +111,7 @@ class Service {
     member.isLeaving = true
     const startedAt = clock.now
     await member.wal!.close().catch(error => {
-      this.#failedWithout(['fillDisk'], startedAt, `liveness:close-failed:${withoutValues(error.message)}`)
+      this.#failedWithout(['fillDisk', 'failSync'], startedAt, `liveness:close-failed:${withoutValues(error.message)}`)
     })
     // The commands of onOwner wait behind a hidden queue too, and close() waits only `timeoutMs` for them.
     const hasTimedOut = this.#history.hasHiddenQueue && clock.now - startedAt >= this.#plan.timeoutMs
@@ -144,12 +144,29 @@ class Service {
     else if (step.do === 'burst') for (let i = 0; i < step.count!; i++) void this.#call()
     else if (step.do === 'stall') clock.now = Math.max(clock.now, until)
     else if (step.do === 'fillDisk') this.#machine.disk.fill(0, Math.max(clock.now, until))
+    else if (step.do === 'failSync') void this.#failSync(step)
     else if (member === undefined) return
     else if (step.do === 'freeze') member.process.frozenUntil = until
     else if (step.do === 'restart') void this.#close(member)
     else if (step.do === 'kill') this.#kill(member)
 
     if (step.do === 'restart' || step.do === 'kill') void this.#startMember()
+  }
+
+  async #failSync(step: Step): Promise<void> {
+    const until = step.at + step.forMs
+    const findOwner = () => this.#available().find(({ wal }) => wal!.isOwner)
+    const matches = (path: string) => clock.now < until && path.endsWith('.wal') && findOwner() !== undefined
+    const owner = await new Promise<Member>(resolve =>
+      this.#machine.disk.failNextSync(matches, () => resolve(findOwner()!)),
+    )
+    this.#history.hasFailedSync = true
+
+    await sleep(Math.max(10, until - clock.now))
+    while (owner.process.frozenUntil >= clock.now) await sleep(10)
+    this.#history.performedAt.set(step, clock.now)
+    if (!this.#available().includes(owner)) return
+    await Promise.all([this.#close(owner), this.#startMember()])
   }
 
   // ---- Callers
@@ -179,6 +196,7 @@ class Service {
     call.endedAt = clock.now
     call.outcome = error?.code ?? error?.message ?? 'ok'
     call.isNotRun = call.outcome === 'WAL_TIMEOUT' || error?.message.includes('Nothing was run')
+    call.hasLostLog = error?.message.includes('lost the log')
     this.#run.trace('call', call.id, call.outcome)
     if (call.outcome !== 'ok' && attemptsLeft > 1) await this.#call(attemptsLeft - 1)
   }

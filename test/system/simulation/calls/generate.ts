@@ -13,10 +13,11 @@ export type Work = 'busy-key' | 'computing' | 'update' | 'pool' | 'computing-aft
  * - `overload`: calls arrive at `factor` times the capacity. `burst`: `count` of them arrive at once.
  * - `restart`, `kill` and `freeze` hit the owner, or with `other` another process. One that ends is replaced.
  * - `stall`: the whole machine stops. `hang`: functions that start now return only when the step ends.
+ * - `failSync`: the next fsync of a segment fails. The owner is replaced when the step ends.
  */
 export interface Step {
   at: number
-  do: 'overload' | 'burst' | 'restart' | 'kill' | 'freeze' | 'stall' | 'hang' | 'fillDisk'
+  do: 'overload' | 'burst' | 'restart' | 'kill' | 'freeze' | 'stall' | 'hang' | 'fillDisk' | 'failSync'
   forMs: number
   factor?: number | undefined
   count?: number | undefined
@@ -49,7 +50,7 @@ export function generate(random: Random): Plan {
     : { at: anyTime(), do: 'burst', forMs: 0, count: random.pick(10, 100, 300) }
   const steps = [load]
 
-  const faults = ['restart', 'restart', 'restart', 'kill', 'freeze', 'stall', 'hang', 'fillDisk'] as const
+  const faults = ['restart', 'restart', 'restart', 'kill', 'freeze', 'stall', 'hang', 'fillDisk', 'failSync'] as const
   for (const fault of random.some(random.pick(0, 0.15, 0.4), ...faults)) {
     // Most faults meet the load, or another fault.
     const near = random.pick(...steps)

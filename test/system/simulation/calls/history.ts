@@ -16,6 +16,8 @@ export interface Call {
   outcome?: string
   /** Set if the error says that the function was not run. */
   isNotRun?: boolean
+  /** Set if the error says that the owner lost the log while the call waited. */
+  hasLostLog?: boolean
 }
 
 export interface Event {
@@ -25,7 +27,7 @@ export interface Event {
   seen: number
 }
 
-export const FAULTS = ['kill', 'freeze', 'stall', 'hang', 'fillDisk'] as const
+export const FAULTS = ['kill', 'freeze', 'stall', 'hang', 'fillDisk', 'failSync'] as const
 
 export class History {
   readonly plan: Plan
@@ -36,6 +38,8 @@ export class History {
   readonly performedAt = new Map<Step, number>()
   /** The last entry that the consumer of `onOwner` has handled. */
   handledIndex = 0
+  /** Whether the fsync of a `failSync` step has happened. */
+  hasFailedSync = false
   /** The most functions that have run at once in one process. */
   mostRunning = 0
 

@@ -50,7 +50,9 @@ function checkDeadlines(history: History, run: Run): void {
   // Otherwise the owner's timers are late.
   const isResponsive = work === 'busy-key' || work === 'pool'
 
-  for (const { id, calledAt, endedAt, outcome, isNotRun } of history.calls) {
+  for (const { id, calledAt, endedAt, outcome, isNotRun, hasLostLog } of history.calls) {
+    // An owner whose log has failed refuses its waiting calls at once.
+    if (hasLostLog && history.hasFailedSync) continue
     if (endedAt === undefined || history.had(['kill', 'freeze', 'stall'], calledAt - 2 * timeoutMs, endedAt)) continue
     const isRefused = outcome === 'WAL_OVERLOADED' && isNotRun
     if (!isRefused && outcome !== 'WAL_OUTCOME_UNKNOWN' && outcome !== 'ok') continue
@@ -58,7 +60,7 @@ function checkDeadlines(history: History, run: Run): void {
     const [limitMs, tookMs] = [isRefused ? timeoutMs / 3 : timeoutMs, endedAt - calledAt]
     const detail = `call ${id}: ${outcome} after ${tookMs} ms`
     if (outcome !== 'ok' && tookMs < limitMs - 1) run.alarm('liveness:fails-early', detail)
-    if (!isResponsive || history.had(['restart', 'fillDisk'], calledAt - 3 * timeoutMs, endedAt)) continue
+    if (!isResponsive || history.had(['restart', 'fillDisk', 'failSync'], calledAt - 3 * timeoutMs, endedAt)) continue
 
     if (tookMs > limitMs + timeoutMs / 10) run.alarm('liveness:answers-late', detail)
     if (isRefused && history.mostRunning !== maxRunningCalls) run.alarm('liveness:refused-with-room', detail)

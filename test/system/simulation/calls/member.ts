@@ -184,6 +184,7 @@ export class Member {
       )
     } catch (error) {
       if (signal.aborted || this.process.isDead) return
+      if (history.hasFailedSync && owned.status === 'failed') return
       this.#run.alarm(`liveness:consumer-stopped:${withoutValues(Object(error).message)}`)
     } finally {
       // An owner that closes waits for this.

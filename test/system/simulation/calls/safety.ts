@@ -4,6 +4,8 @@ import type { Run } from '../run.js'
 import type { Event, History } from './history.js'
 import { TRIGGER_KEY } from './member.js'
 
+const MAY_BE_STORED = ['ok', 'WAL_OUTCOME_UNKNOWN', 'WAL_FAILED']
+
 export function checkSafety({ calls }: History, entries: readonly Entry<Event>[], run: Run): void {
   const stored = new Set<number>()
   for (const { key, version, index, data } of entries) {
@@ -15,8 +17,7 @@ export function checkSafety({ calls }: History, entries: readonly Entry<Event>[]
 
   for (const { id, outcome = 'WAL_OUTCOME_UNKNOWN', isNotRun, startedAt } of calls) {
     if (outcome === 'ok' && !stored.has(id)) run.alarm('safety:lost-call', `call ${id}`)
-    if (outcome !== 'ok' && outcome !== 'WAL_OUTCOME_UNKNOWN' && stored.has(id))
-      run.alarm(`safety:stored-after-${outcome}`, `call ${id}`)
+    if (!MAY_BE_STORED.includes(outcome) && stored.has(id)) run.alarm(`safety:stored-after-${outcome}`, `call ${id}`)
     if (isNotRun && startedAt !== undefined) run.alarm('safety:refused-call-ran', `call ${id}`)
   }
 }

@@ -250,7 +250,8 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
 
   /** Nothing of the process that has ended is running any more. */
   endLife(): void {
-    if (this.#service.wasDiskFull(this.#service.openedAt)) this.#allowForFailedCheckpoint()
+    const service = this.#service
+    if (service.wasDiskFull(service.openedAt) || service.hasFailedSync) this.#allowForFailedCheckpoint()
     for (const collection of [this.busy, this.runs, this.unannounced]) collection.clear()
     this.#voidLettersUpTo = 0
   }
@@ -321,7 +322,7 @@ export class Consumer extends EventEmitter<ConsumerEvents> {
   }
 
   #allowForFailedCheckpoint(): void {
-    const from = this.#service.disk.firstFullAt - this.checkpointDelayMs
+    const from = Math.min(this.#service.disk.firstFullAt, this.#service.syncFailedAt) - this.checkpointDelayMs
     this.ledger.allowRepeats('failedCheckpoint', (_, at) => at >= from)
   }
 

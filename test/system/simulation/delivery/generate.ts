@@ -234,13 +234,21 @@ class Generator {
       ...(['restart', 'restart', 'powerLoss', 'kill', 'pauseConsumer', 'pauseConsumer', 'seek', 'seek'] as const),
       ...(['waitForProcessed', 'rotate', 'compact', 'compact', 'truncateBefore', 'truncateAfter'] as const),
       ...(['trimDeleted', 'backup', 'restore', 'copy', 'clockStep', 'reset', 'reportFault'] as const),
-      ...(['diskFull', 'badSector', 'flipBit', 'badDecoder'] as const),
+      ...(['diskFull', 'failSync', 'failSync', 'badSector', 'flipBit', 'badDecoder'] as const),
     ]
     const themed = this.#forTheme<Operation[]>({
       overflow: [this.#random.pick('restart', 'kill'), this.#random.pick('backup', 'reportFault')],
       failures: [this.#random.pick('restart', 'kill', 'powerLoss'), this.#random.pick('seek', 'reportFault')],
       erasure: ['compact', 'compact', 'restart', 'trimDeleted'],
-      disk: ['diskFull', 'diskFull', 'restart', 'backup', 'compact', this.#random.pick('badSector', 'flipBit')],
+      disk: [
+        'diskFull',
+        'diskFull',
+        'failSync',
+        'restart',
+        'backup',
+        'compact',
+        this.#random.pick('badSector', 'flipBit'),
+      ],
       crowd: ['restart'],
     })
     const probability = this.#density * (this.#forTheme({ traits: 0.1, failures: 0.1, crowd: 0.2 }) ?? 0.5)
@@ -266,6 +274,11 @@ class Generator {
       backup: { stallsMs: random.maybe(0.7, 100 * SECOND) },
       clockStep: { byMs: random.pick(-DAY, DAY) },
       diskFull: { freeBytes: random.pick(0, 20_000), forMs },
+      failSync: {
+        file: random.maybe(0.5, 'checkpoint', 'checkpoint', 'dead-letters'),
+        endsBy: random.maybe(0.5, 'kill', 'crash'),
+        seed: random.below(100),
+      },
       badSector: { fraction, forMs },
       flipBit: { fraction, forMs },
       badDecoder: { every: random.pick(7, 97), forMs },

@@ -97,6 +97,8 @@ export interface Actions {
   diskFull: { freeBytes: number; forMs: number }
   /** Only for stored scenarios, and for a few seconds: the liveness oracles do not know of it. */
   stallDeadLetterSyncs: { forMs: number }
+  /** The next fsync of the log, or of `file`, fails. A moment later, the process is restarted, or ends as `endsBy` says. */
+  failSync: { file?: 'checkpoint' | 'dead-letters' | undefined; endsBy?: 'kill' | 'crash' | undefined; seed: number }
   badSector: { fraction: number; forMs: number }
   flipBit: { fraction: number; forMs: number }
   /** A release whose decoder fails for every nth entry. */

@@ -237,6 +237,14 @@ export function stepsOf(service: Service): Steps {
       disk.fill(freeBytes, endOf(forMs))
     },
 
+    failSync({ file, endsBy, seed }) {
+      const prefixOf = (log: string) =>
+        file === 'dead-letters' ? '/dead-letters/' : file ? `${log}/consumers/` : `${log}/`
+      const matches = (path: string) =>
+        service.isUp && clock.now < plan.healsAt && path.startsWith(prefixOf(service.directory))
+      disk.failNextSync(matches, () => service.restartAfterFailedSync(endsBy, seed))
+    },
+
     stallDeadLetterSyncs: ({ forMs }) => disk.stall('/dead-letters', endOf(forMs), 'sync'),
 
     badSector: whileUp(async ({ fraction, forMs }) => {

@@ -25,6 +25,7 @@ function generateStep(random: Random): Step {
   if (choice < 83)
     return { pauseMs, do: 'fillDisk', freeBytes: random.pick(0, 4096, 20_000), forMs: random.pick(50, 20 * SECOND) }
   if (choice < 86) return { pauseMs, do: 'flipBit', bytesBeforeEnd: 1 + random.below(150) }
+  if (choice < 90) return { pauseMs, do: random.pick('failSync', 'failCheckpointSync') }
   return { pauseMs, do: random.pick('crash', 'crash', 'kill', 'restart', 'deploy') }
 }
 

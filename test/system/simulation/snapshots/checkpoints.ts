@@ -50,10 +50,19 @@ export class Checkpoints {
         this.#run.alarm('checkpoints:not-durable')
       return path
     })
-    const [path] = await Promise.all([saving, sleep(100).then(() => wal.sync())])
+    await Promise.allSettled([saving, sleep(100).then(() => wal.sync())])
+    const path = await saving
     this.#saved.unshift({ path, index, state, revision: this.#revision, isLost: false })
     this.#saved.sort((a, b) => b.index - a.index)
     await this.#prune()
+  }
+
+  /** A snapshot whose fsync has failed must be neither reported as saved nor loaded. */
+  async failToSave(): Promise<void> {
+    await this.#disk.failSyncDuring(DIRECTORY, () =>
+      this.save().then(() => this.#run.alarm('checkpoints:failed-sync-ignored')),
+    )
+    await this.checkLoad()
   }
 
   async #prune(): Promise<void> {

@@ -4,7 +4,7 @@ import type { Run, Scenario } from '../run.js'
 import { clock, MINUTE, productTimers, SECOND, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'
 import { Checkpoints } from './checkpoints.js'
-import { Commands, type Operation } from './commands.js'
+import { Commands, KEYS, type Operation } from './commands.js'
 import { type Event, encoding, History } from './history.js'
 import { type FAULTS, ReadModels } from './read-model.js'
 
@@ -19,7 +19,7 @@ export type Step = { pauseMs: number } & (
   | { do: 'truncateAfter' | 'truncateBefore' | 'reset'; count: number }
   | { do: 'fillDisk'; freeBytes: number; forMs: number }
   | { do: 'flipBit'; bytesBeforeEnd: number }
-  | { do: 'checkpoint' | 'crash' | 'kill' | 'restart' | 'deploy' }
+  | { do: 'checkpoint' | 'crash' | 'kill' | 'restart' | 'deploy' | 'failSync' | 'failCheckpointSync' }
 )
 
 export interface Plan {
@@ -58,6 +58,7 @@ export class Service {
   #running = new Set<Promise<void>>()
   /** The addresses that compact() has reported as erased. */
   readonly #erased = new Set<string>()
+  #isFailingSync = false
   #hasCompacted = false
   #hasTruncatedErasure = false
   /** Whether a key may have lost its first entries. */
@@ -123,6 +124,12 @@ export class Service {
       case 'checkpoint':
         await this.#waitForSpace()
         return this.#checkpoints.save()
+      case 'failCheckpointSync':
+        await this.#waitForSpace()
+        return this.#checkpoints.failToSave()
+      case 'failSync':
+        await this.#waitForSpace()
+        return this.#failSync()
       case 'erase':
         return this.#rewrite(() => this.#erase(step.key))
       case 'truncateAfter':
@@ -171,8 +178,9 @@ export class Service {
       WAL_NO_SPACE: startedAt < this.#resumedAt,
       WAL_BACKPRESSURE: startedAt <= this.#cutUntil,
       // An update() could not read its stamped event back.
-      WAL_OUTCOME_UNKNOWN: isClosing || startedAt <= this.#cutUntil || this.#hasCompacted,
+      WAL_OUTCOME_UNKNOWN: isClosing || this.#isFailingSync || startedAt <= this.#cutUntil || this.#hasCompacted,
       WAL_CLOSED: isClosing,
+      WAL_FAILED: this.#isFailingSync,
       WAL_TRUNCATED: this.#hasLostHead || this.#hasTruncatedErasure,
     }
     if (!hasCause[(error as WalError).code]) this.#run.uncaught(error)
@@ -245,6 +253,22 @@ export class Service {
       await this.#openLog()
       return this.#wal.lastIndex
     })
+    await this.#startApplication()
+  }
+
+  /** The log fails beside the running operations, and is reopened on the same page cache. */
+  async #failSync(): Promise<void> {
+    const wal = this.#wal
+    this.#isFailingSync = true
+    await this.#history.rewrite(async () => {
+      const event = { id: ++this.#history.lastId, n: 0 }
+      await this.#disk.failSyncDuring(`${LOG}/0`, () => wal.append(event, { key: KEYS[0] }).then(() => wal.sync()))
+      await this.#close()
+      await this.#openLog()
+      if (this.#wal.lastIndex < wal.durableIndex) this.#run.alarm('snapshots:durable-entry-lost')
+      return this.#wal.lastIndex
+    })
+    this.#isFailingSync = false
     await this.#startApplication()
   }
 

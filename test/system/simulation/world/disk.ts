@@ -13,6 +13,9 @@ export interface Place {
 
 const positionIn = ({ length }: Buffer, { bytesBeforeEnd }: Place) => Math.max(length - bytesBeforeEnd, length >> 1)
 
+/** A failed fsync of a segment or the manifest fails the log. That of another file rejects only the call that needed it. */
+export const isSyncFailure = (error: unknown) => ['WAL_FAILED', 'WAL_IO'].includes(Object(error).code)
+
 /** A simulated file system that can be slow, full or damaged, and that counts its work. */
 export class Disk {
   /** Replaced by each crash. */
@@ -73,6 +76,20 @@ export class Disk {
       return isHit
     }
     this.fileSystem.failNth(1, { filter })
+  }
+
+  /** Fails the first fsync under `prefix` during `work`, which may then reject. Resolves with whether there was one. */
+  async failSyncDuring(prefix: string, work: () => Promise<unknown>): Promise<boolean> {
+    let [isWorking, hasFailed] = [true, false]
+    this.failNextSync(
+      path => isWorking && path.startsWith(prefix),
+      () => (hasFailed = true),
+    )
+    await work().catch(error => {
+      if (!hasFailed || !isSyncFailure(error)) throw error
+    })
+    isWorking = false
+    return hasFailed
   }
 
   exists(path: string): boolean {

@@ -3,18 +3,20 @@ import { HttpError } from '../../../../../src/http/index.js'
 import type { WalError } from '../../../../../src/index.js'
 import { allows } from '../../exceptions.js'
 import { withoutValues } from '../../run.js'
+import { isSyncFailure } from '../../world/disk.js'
 import { type Consumer, ReportError, SinkError } from '../consumer.js'
 import type { Operation, Service } from '../service.js'
 
 export function watchErrors(service: Service): void {
+  const followsFailedSync = (error: WalError) => service.hasFailedSync && isSyncFailure(error)
   service.on('rejection', (operation, error) => {
-    if (!explainsRejection(service, operation, error))
+    if (!followsFailedSync(error) && !explainsRejection(service, operation, error))
       service.run.alarm(`error:${operation.name}:${error.code}:${withoutValues(error.message)}`, error.message)
   })
 
   for (const consumer of service.consumers) {
     consumer.on('failure', error => {
-      if (!explainsFailure(service, consumer, error))
+      if (!followsFailedSync(error) && !explainsFailure(service, consumer, error))
         consumer.alarm(`error:run:${error.code}:${withoutValues(error.message)}`, error.message)
     })
   }

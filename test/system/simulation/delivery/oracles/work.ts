@@ -107,7 +107,9 @@ function releasesEverything(service: Service): void {
     const { openFiles } = service.disk.fileSystem
     if (openFiles > 0) service.run.alarm('work:files-open-after-close', `${openFiles} files`)
     // The code of a crashed process can still set timers.
-    const hasCrashed = service.plan.steps.some(step => step.do === 'powerLoss' || step.do === 'kill')
+    const hasCrashed = service.plan.steps.some(
+      step => step.do === 'powerLoss' || step.do === 'kill' || 'endsBy' in step,
+    )
     if (!hasCrashed && productTimers().length > 0) service.run.alarm('work:timers-after-close')
   })
 }
