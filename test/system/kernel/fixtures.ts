@@ -1,5 +1,5 @@
 import { type ChildProcess, execFileSync, spawn } from 'node:child_process'
-import { existsSync, mkdirSync, rmSync } from 'node:fs'
+import { existsSync, mkdirSync, rmSync, statfsSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import type { WalOptions } from '../../../src/core/types/opening.js'
@@ -141,6 +141,35 @@ export class Mount {
   static memory(size: string): Mount {
     const scratch = tempDirectory('disk')
     return new Mount(scratch, ['-t', 'tmpfs', '-o', `size=${size}`, 'tmpfs'])
+  }
+
+  /** ext4 on a thin volume: a sparse image in `pool`. Once that is full, writes succeed and their fsync fails. */
+  static thin(pool: Mount): Mount {
+    const image = join(pool.path, 'image')
+    run('truncate', '-s', '32M', image)
+    run('mkfs.ext4', '-q', '-b', '4096', '-E', 'lazy_itable_init=0,lazy_journal_init=0', image)
+    // The journal and the metadata keep their blocks, so that only the writeback of data fails.
+    run('fallocate', '-l', '32M', image)
+    const scratch = tempDirectory('disk')
+    symlinkSync(image, join(scratch, 'image'))
+    const volume = new Mount(scratch, ['-o', 'loop', image])
+    run('fstrim', volume.path)
+    return volume
+  }
+
+  /** Mounts a copy of the image, which lacks whatever exists only in the page cache. */
+  copy(): Mount {
+    const scratch = tempDirectory('disk')
+    run('cp', join(this.#scratch, 'image'), scratch)
+    return new Mount(scratch, ['-o', 'loop', join(scratch, 'image')])
+  }
+
+  /** Returns a function that gives the space back. */
+  fill(freeBytes = 0): () => void {
+    const filler = join(this.path, 'filler')
+    const { bavail, bsize } = statfsSync(this.path)
+    run('fallocate', '-l', `${bavail * bsize - freeBytes}`, filler)
+    return () => rmSync(filler)
   }
 
   mount(): void {
