@@ -236,6 +236,7 @@ export class SqliteFile {
   limitWal(): boolean {
     if (!this.#path) return true
     const path = `${this.#path}-wal`
+    // The database is on the real disk, whichever FileSystem the log has.
     const bytes = builtin('fs').statSync(path, { throwIfNoEntry: false })?.size ?? 0
     const hasRoom = bytes <= USUAL_WAL_BYTES || bytes <= freeBytes(path)
     if ((hasRoom && bytes <= LARGE_WAL_BYTES) || this.#tryToEmptyWal()) {

@@ -130,17 +130,17 @@ export function fileSuite(connect: (path: string) => Database): void {
     ['DELETE', 'BEGIN EXCLUSIVE'],
     ['DELETE', LONG_QUERY],
   ])('with the journal mode %s, beside "%s"', (journalMode, lock) => {
-    // The lock's holder is in this thread, so a wait inside SQLite could only end with an error.
+    // The lock's holder is in this thread, so a wait inside SQLite would outlast the test.
     it.each(['run', 'catchUp'] as const)('%s() waits without blocking the event loop', async call => {
       const { wal, open, append, warnings } = await setUp(journalMode)
       const [database, other] = [open(), open()]
-      database.exec('PRAGMA busy_timeout = 20000')
+      database.exec('PRAGMA busy_timeout = 40000')
       const model = sumsIn(database, wal)
       await append()
       other.exec(lock)
       const working = model[call]()
       await turns(30)
-      expect(ask(database, 'PRAGMA busy_timeout')).toBe(20_000)
+      expect(ask(database, 'PRAGMA busy_timeout')).toBe(40_000)
 
       other.exec('COMMIT')
       await (call === 'run' ? wal.waitForProcessed('sums', 1) : working)
@@ -162,7 +162,9 @@ export function fileSuite(connect: (path: string) => Database): void {
     it('is reported while a query makes it grow, and emptied afterwards although the log is quiet', async () => {
       const { wal, path, open, append, warnings, walBytes, eventually } = await setUp()
       const report = open()
+      await append().then(() => wal.rotate())
       const running = sumsIn(open(), wal).run()
+      await eventually(() => wal.firstIndex === 2) // The first sync empties the file in any case.
       report.exec(LONG_QUERY)
       for (const mebibytes of [33, 33, 34, 35, 70]) {
         fs.truncateSync(`${path}-wal`, mebibytes << 20) // SQLite ignores what follows its last commit.
