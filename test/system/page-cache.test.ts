@@ -38,16 +38,12 @@ async function logOfFourSegments() {
 describe.each(['is killed before', 'fails'])('a process that %s the fsync', fault => {
   /** Returns the disk as the next process finds it. */
   async function interrupt(fs: SimulatedFileSystem, filter: Filter, work: () => Promise<unknown>) {
-    const reached = deferred<void>()
-    let image: SimulatedFileSystem | undefined
-    if (fault === 'fails') fs.failNth(1, { filter })
-    fs.onOperation = operation => {
-      if (!filter(operation)) return
-      if (fault !== 'fails') image ??= fs.killImage({ seed: 0 })
-      reached.resolve()
-    }
-    await Promise.allSettled([work(), reached.promise])
-    return image ?? fs.killImage({ seed: 0 })
+    // Neither that operation nor any later one of a killed process has an effect.
+    let isDead = false
+    const kill = { filter: (each: SimulatedOperation) => (isDead ||= filter(each)), sticky: true, harmless: true }
+    fs.failNth(1, fault === 'fails' ? { filter } : kill)
+    await expect(work()).rejects.toThrow()
+    return fs.killImage({ seed: 0 })
   }
 
   describe.each(['content', 'name'])("of a checkpoint's %s", part => {
