@@ -1,0 +1,45 @@
+// After a failed fsync, an error must lead the operator to the disk, and not to retention or to the sink.
+import { expect, it, onTestFinished } from 'vitest'
+import { aggregates, json, openWal } from '../../src/index.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
+
+async function open() {
+  const fileSystem = new SimulatedFileSystem()
+  const wal = await openWal('/log', { encoding: json<number>(), sync: 'never', fileSystem })
+  onTestFinished(() => wal.close())
+  await wal.appendBatch([1, 2], { key: 'a' })
+  await wal.sync()
+
+  async function failLog() {
+    await wal.append(0)
+    fileSystem.failNth(1, { filter: ({ kind, path }) => kind === 'sync' && path.endsWith('.wal') })
+    await expect(wal.sync()).rejects.toMatchObject({ code: 'WAL_FAILED' })
+  }
+  const failWithSink = () => failLog().then(() => Promise.reject(new Error('The sink is down')))
+  return { wal, failLog, failWithSink }
+}
+
+it('rejects a run with WAL_FAILED, and not with a handler error that it would have retried', async () => {
+  const { wal, failWithSink } = await open()
+  await expect(wal.consumer('c').run(failWithSink, { onError: 'retry' })).rejects.toMatchObject({ code: 'WAL_FAILED' })
+})
+
+it('does the same for an error of onLost', async () => {
+  const { wal, failWithSink } = await open()
+  const consumer = wal.consumer('c')
+  consumer.seek(1)
+  await consumer.checkpoint()
+  await wal.truncateBefore(2)
+  const running = consumer.run(() => {}, { onError: 'retry', onLost: failWithSink })
+  await expect(running).rejects.toMatchObject({ code: 'WAL_FAILED' })
+})
+
+it('loads the durable state of an aggregate whose cached state has entries that were not synced', async () => {
+  const { wal, failLog } = await open()
+  const sums = aggregates(wal, { initial: () => 0, evolve: (sum, amount) => sum + amount })
+  await sums.update('a', () => [10])
+  await failLog()
+
+  expect(await sums.load('a')).toMatchObject({ state: 3, version: 2 })
+  await expect(sums.update('a', () => [10])).rejects.toMatchObject({ code: 'WAL_FAILED' })
+})
