@@ -1,4 +1,5 @@
-// After a failed fsync, an error must lead the operator to the disk, and not to retention or to the sink.
+// After a failed fsync, the end of a log falls back to its durable entries. That must not be taken for a truncation, and
+// errors must lead the operator to the disk.
 import { expect, it, onTestFinished } from 'vitest'
 import { aggregates, json, openWal } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
@@ -16,7 +17,7 @@ async function open() {
     await expect(wal.sync()).rejects.toMatchObject({ code: 'WAL_FAILED' })
   }
   const failWithSink = () => failLog().then(() => Promise.reject(new Error('The sink is down')))
-  return { wal, failLog, failWithSink }
+  return { wal, fileSystem, failLog, failWithSink }
 }
 
 it('rejects a run with WAL_FAILED, and not with a handler error that it would have retried', async () => {
@@ -42,4 +43,20 @@ it('loads the durable state of an aggregate whose cached state has entries that 
 
   expect(await sums.load('a')).toMatchObject({ state: 3, version: 2 })
   await expect(sums.update('a', () => [10])).rejects.toMatchObject({ code: 'WAL_FAILED' })
+})
+
+it.each(['checkpoint()', 'the end of a run'])('stores no checkpoint beyond the durable entries at %s', async way => {
+  const { wal, fileSystem, failLog } = await open()
+  await wal.append(3)
+  const consumer = wal.consumer('c')
+  const running = consumer.run(() => {}).catch(error => error)
+  await consumer.waitForCaughtUp()
+  await failLog()
+  if (way === 'checkpoint()') await expect(consumer.checkpoint()).rejects.toMatchObject({ code: 'WAL_FAILED' })
+  expect(await running).toMatchObject({ code: 'WAL_FAILED' })
+  await wal.close()
+
+  const rebooted = await openWal('/log', { encoding: json<number>(), fileSystem: fileSystem.crash({ seed: 0 }) })
+  expect(rebooted.consumer('c').checkpointIndex).toBe(2)
+  await rebooted.close()
 })

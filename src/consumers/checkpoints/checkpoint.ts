@@ -435,7 +435,9 @@ export class Checkpoint {
   /** Whether the entry is in the log but not durable yet. One that has taken its index after a truncation does not count. */
   #isAhead(position: Position): boolean {
     const { log, history, isUncommitted } = this.#config
-    const isUnsynced = position.index > settledIndex(log) && position.index <= log.lastIndex
+    // The last index of a failed log has fallen back, although nothing was truncated.
+    const isAccepted = position.index <= log.lastIndex || log.failure !== undefined
+    const isUnsynced = isAccepted && position.index > settledIndex(log)
     return isUnsynced && (isUncommitted(position) || lossAt(position, history.epochs) === undefined)
   }
 }
