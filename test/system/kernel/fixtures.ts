@@ -153,8 +153,14 @@ export class Mount {
     const scratch = tempDirectory('disk')
     symlinkSync(image, join(scratch, 'image'))
     const volume = new Mount(scratch, ['-o', 'loop', image])
-    run('fstrim', volume.path)
+    volume.trim()
     return volume
+  }
+
+  /** Gives the unused blocks of a thin volume back to its pool. */
+  trim(): void {
+    run('sync', '-f', this.path)
+    run('fstrim', this.path)
   }
 
   /** Mounts a copy of the image, which lacks whatever exists only in the page cache. */
