@@ -114,7 +114,7 @@ export class Inventory {
     if (isUnchanged(file.stats, stats)) return
     if (stats.size < size && this.isListed(file)) {
       this.depart(file)
-      this.#startOver(file)
+      this.startOver(file)
       file.overheadBytes = 0
     }
     if (size === 0n) this.#retryDoubts()
@@ -123,14 +123,14 @@ export class Inventory {
     if (stats.size > size && !this.isListed(file)) this.depart(file)
   }
 
-  /** The file has not become shorter, but it does not continue its position or its sample. */
+  /** The file has not become shorter, but it does not continue its sample. */
   noteOverwritten(file: TrackedFile): void {
     if (file.sample !== undefined) this.depart(file, file.sample.offset, file.sampledAt)
-    this.#startOver(file)
+    this.startOver(file)
   }
 
-  /** The file no longer has the bytes that it had. */
-  #startOver(file: TrackedFile): void {
+  /** The file must be identified anew. */
+  startOver(file: TrackedFile): void {
     this.release(file)
     Object.assign(file, {
       position: undefined,

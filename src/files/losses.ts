@@ -91,8 +91,11 @@ export class Losses {
         // A copy can lack the last bytes of the sample. Only a file that vanished right after its first listing has neither.
         const { sample, position } = departure
         const known = sample !== undefined && content.size >= sample.offset ? sample : (position ?? sample)
-        if (known === undefined || (await continues(content, known)))
-          departure.safeBytes = Math.max(departure.safeBytes, content.size)
+        if (known !== undefined && !(await continues(content, known))) continue
+        // The departed size includes the part of a hole that no visit had measured.
+        const measuredHoleBytes = Math.max(0, Number(departure.stats.size) - departure.size)
+        const size = content.size + Math.max(0, content.holeBytes - measuredHoleBytes)
+        departure.safeBytes = Math.max(departure.safeBytes, size)
       }
     })
   }

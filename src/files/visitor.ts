@@ -128,7 +128,8 @@ export class Visitor {
     } else {
       if (cause === 'event') throw new FileChanged()
       if (isOverwritten || !isUnstored(file)) {
-        inventory.noteOverwritten(file)
+        if (isOverwritten) inventory.noteOverwritten(file)
+        else inventory.startOver(file)
         if (cause === 'listing' && !subject.isRotated) throw new Overwritten()
       }
       inventory.release(file)
