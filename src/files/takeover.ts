@@ -23,9 +23,14 @@ export function describeTakeover(subject: Subject, position: Position, longAgo: 
 }
 
 function isRotation(subject: Subject, position: Position, longAgo: number): boolean {
-  if (!isRotatedCopy(subject, position) || (position.missingSince ?? Infinity) < longAgo) return false
+  if ((position.missingSince ?? Infinity) < longAgo) return false
+  if (position.offset >= PROOF_BYTES) {
+    // svlogd and s6-log give a compressed file an unrelated name.
+    const wasJustCompressed = position.wasListed && position.gzipHash === '' && subject.content.gzipHash !== ''
+    return wasJustCompressed || isRotatedCopy(subject, position)
+  }
   const stems = [subject.stem, subject.active?.stem, placeOf(inParentFolder(subject.name)).stem]
-  return position.offset >= PROOF_BYTES || stems.includes(position.stem)
+  return isRotatedCopy(subject, position) && stems.includes(position.stem)
 }
 
 /** A tool such as rsync makes a new inode whenever a file has grown, or has got another rotation suffix. */

@@ -111,6 +111,19 @@ describe('warnings', () => {
     expect(logged.filter(({ message }) => message?.endsWith('is skipped'))).toHaveLength(2)
   })
 
+  it('are not logged if a file is compressed under an unrelated name', async () => {
+    const { wal, path, follow, scanned, warnings } = await setUp()
+    fs.writeFileSync(path('current'), lines('a', 100))
+    const stop = follow(NEVER_SETTLES)
+    await wal.waitForCommit(100)
+    fs.appendFileSync(path('current'), 'last\n')
+    rotations.compress(path('current'), path('../archive'))
+    fs.renameSync(path('../archive.gz'), path('@4000.s'))
+    await scanned()
+    await stop()
+    expect([wal.lastIndex, warnings()]).toEqual([101, []])
+  })
+
   it('are logged for a file that is replaced without a copy', async () => {
     const { path, run, warnings } = await setUp()
     for (const content of ['a\n', 'b\n']) {
