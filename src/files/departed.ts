@@ -6,7 +6,7 @@ import type { HeldFiles } from './held.js'
 import { provesTooLittle, type Subject } from './identity.js'
 import { type Departure, type Inventory, isOlder, isUnstored, type TrackedFile } from './inventory.js'
 import type { Losses } from './losses.js'
-import { FileChanged, ignoreUnreadable, OpenFile } from './open-file.js'
+import { FileChanged, ignoreUnreadable, OpenFile, unlessChanged } from './open-file.js'
 import type { Position } from './positions.js'
 import { endsEarly } from './rotation.js'
 import type { Visitor } from './visitor.js'
@@ -117,10 +117,4 @@ export class DepartedReader {
     }
     return false
   }
-}
-
-/** For `catch()`: ignores a file that cannot be read, unless another listing would help. */
-function unlessChanged(error: unknown): undefined {
-  if (error instanceof FileChanged) throw error
-  return ignoreUnreadable(error)
 }

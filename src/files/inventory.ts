@@ -102,9 +102,10 @@ export class Inventory {
     if (added.length > 0) this.#assignByInode(added)
     if (!this.#hasListed) this.#backdate(added)
     this.#hasListed = true
+    this.#retryOpenRecords()
 
     const hasChanged = hasTruncated || added.length + removed.length > 0
-    if (hasChanged) this.#retryDoubts()
+    if (hasChanged) this.#retryComparisons()
     return hasChanged
   }
 
@@ -117,7 +118,6 @@ export class Inventory {
       this.startOver(file)
       file.overheadBytes = 0
     }
-    if (size === 0n) this.#retryDoubts()
     file.stats = stats
     file.changedAt = this.#context.clock.monotonic()
     if (stats.size > size && !this.isListed(file)) this.depart(file)
@@ -139,7 +139,7 @@ export class Inventory {
       endedAt: undefined,
       visited: undefined,
     })
-    this.#retryDoubts()
+    this.#retryComparisons()
   }
 
   isInodeOf(file: TrackedFile, stats: Stats | undefined): boolean {
@@ -270,12 +270,18 @@ export class Inventory {
       notify(doubt.isRoutine ? 'info' : 'warn', toUnreadFile(file.path, doubt, true), 'a file is not read to its end')
   }
 
-  /** When any file is added, begun, removed or truncated, a comparison may have another result, and a record may end. */
-  #retryDoubts(): void {
-    for (const { doubt } of this.#files.values()) {
-      if (doubt === undefined || doubt.retryAt === Infinity) continue
-      if (doubt.position !== undefined || doubt.reason === 'unterminated') doubt.retryAt = 0
-    }
+  /** A doubt that comes from a comparison may end when any other file is added, removed or truncated. */
+  #retryComparisons(): void {
+    for (const { doubt } of this.#files.values())
+      if (doubt?.position !== undefined && doubt.retryAt !== Infinity) doubt.retryAt = 0
+  }
+
+  /** A file that is about to be read from its start may be a successor, which ends the last record of another one. */
+  #retryOpenRecords(): void {
+    if (this.#context.options.recordStart === undefined) return
+    if (!this.files.some(file => isUnstored(file) && hasChanged(file))) return
+    for (const { doubt } of this.#files.values())
+      if (doubt?.reason === 'unterminated' && !doubt.isLasting) doubt.retryAt = 0
   }
 
   // ---- Files that are gone

@@ -42,6 +42,12 @@ export function ignoreUnreadable(error: unknown): undefined {
   if (!(error instanceof UnreadableFile)) throw error
 }
 
+/** For `catch()`: ignores a file that cannot be read, unless another listing would help. */
+export function unlessChanged(error: unknown): undefined {
+  if (error instanceof FileChanged) throw error
+  return ignoreUnreadable(error)
+}
+
 export class OpenFile {
   readonly stats: Stats
   /** The size when the file was opened. Later bytes are left for the next visit. */

@@ -3,7 +3,7 @@ import { type Content, contentOf } from './content.js'
 import { continues, prefixOf } from './fingerprint.js'
 import { type Inventory, isUnstored, type TrackedFile } from './inventory.js'
 import { hasLaterDate, isGzipPair, namesWithoutDate, withoutRotationSuffix } from './names.js'
-import { ignoreUnreadable, OpenFile } from './open-file.js'
+import { FileChanged, OpenFile, unlessChanged } from './open-file.js'
 
 /** The listed file that has this one's path without the number or date. */
 export function activeOf(file: TrackedFile, inventory: Inventory): TrackedFile | undefined {
@@ -57,11 +57,13 @@ export function endsEarly(file: TrackedFile, content: Content): boolean {
  * original, that only looks like a successor, and the copy can end anywhere.
  */
 export async function endsBefore(successor: TrackedFile, open: OpenFile, content: Content, signal: AbortSignal) {
+  const listedSize = successor.stats.size
   const prefix = await prefixOf(content)
   const hasOtherBytes = await OpenFile.use(successor.path, signal, async file => {
+    if (file.stats.size < listedSize) throw new FileChanged()
     const other = await contentOf(file, successor.overheadBytes)
     return other.size > 0 && !(await continues(other, prefix))
-  }).catch(ignoreUnreadable)
+  }).catch(unlessChanged)
   // This comes last, because the copy may have been completed since it was opened.
   return hasOtherBytes === true && !(await open.hasGrown())
 }

@@ -67,6 +67,9 @@ export class Scanner {
     } finally {
       watcher?.close()
       await this.#held.closeAll()
+      // The call may have ended between a rotation and the listing that would have shown the rotated file.
+      const { options, log } = this.#context
+      if (inventory.departures.size > 0) inventory.update(await listFolder(this.#root, options.match, log.name))
       this.#losses.reportRest()
     }
   }
