@@ -44,8 +44,8 @@ export async function readState(wal: WalReader<string>): Promise<LogState> {
     const producers = (await wal.producers()).map(({ id, sequence }) => ({ index: 0, id, sequence: String(sequence) }))
     return { firstIndex: entries[0]?.index ?? wal.firstIndex, entries, producers }
   } catch (error) {
-    // Retention ran between the reads.
-    if (wal.firstIndex > firstIndex) return readState(wal)
+    // Retention ran between the reads, or took back a removal that found no space for the manifest.
+    if (wal.firstIndex !== firstIndex) return readState(wal)
     throw error
   }
 }
