@@ -168,7 +168,7 @@ export class Oracle {
   }
 
   /** Checks that a recovered checkpoint is between the last stored and the last requested one, and within the log. */
-  recoverCheckpoint(index: number): void {
+  recoverCheckpoint(index: number, isHeld: boolean): void {
     const { stored, requested } = this.#checkpoint
     const last = nextIndexAfter(this.current) - 1
     if (index < stored || index > requested || (index > last && !this.#hasTailTruncation))
@@ -176,7 +176,7 @@ export class Oracle {
         `recovered checkpoint ${index} is invalid: stored ${stored}, requested ${requested}, last index ${last}`,
       )
     const { firstIndex } = this.current
-    if (firstIndex > index + 1 && !this.#hasHeadTruncation && !this.#hasTailTruncation)
+    if (isHeld && firstIndex > index + 1 && !this.#hasHeadTruncation && !this.#hasTailTruncation)
       throw new Violation(`retention has passed the recovered checkpoint ${index}: the log starts at ${firstIndex}`)
     // The recovered checkpoint may not be durable yet, so the lower bound stays.
     this.#checkpoint = { stored, requested: index }

@@ -122,6 +122,8 @@ class Process {
   }
 
   #isExpected(error: WalError): boolean {
+    // pipeline() combines the errors of a source and a sink that both fail.
+    if (error instanceof AggregateError) return error.errors.every(inner => this.#isExpected(inner))
     if (error.code === 'WAL_FAILED' || error.code === 'WAL_IO') return this.ledger.hasFault || this.#wasDiskFull
     return error === SOURCE_ERROR || (error as Error).name === 'AbortError' || EXPECTED_CODES.includes(error.code)
   }
@@ -218,7 +220,7 @@ class Process {
 
   #failSoon(): void {
     const { random } = this.#world
-    const otherKind = random.maybe(0.5, 'write', 'rename')
+    const otherKind = random.maybe(0.5, 'write', 'rename', 'syncDirectory')
     const filter = (operation: SimulatedOperation) => isFileSync(operation) || operation.kind === otherKind
     const fault = new InjectedFault({ error: random.pick('EIO', 'ENOSPC'), filter }, 1 + random.below(4))
     fault.onFire = () => (this.ledger.hasFault = true)

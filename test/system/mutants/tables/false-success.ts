@@ -34,6 +34,13 @@ export const FALSE_SUCCESS: readonly Mutant[] = [
     tests: 'background fsync',
   },
   {
+    name: 'a checkpoint takes the failure of the log for a truncation',
+    file: 'src/consumers/checkpoints/checkpoint.ts',
+    from: 'position.index <= log.lastIndex || log.failure !== undefined',
+    to: 'position.index <= log.lastIndex',
+    suites: ['test/system/failed-log.test.ts'],
+  },
+  {
     name: 'a loaded checkpoint counts as durable',
     file: 'src/consumers/checkpoints/checkpoint.ts',
     from: 'position !== undefined && !isRemoteStore(this.#config.store)',

@@ -205,7 +205,8 @@ export function stepsOf(service: Service): Steps {
 
         const checkpoints = service.wal.consumers()
         const target = `/copy-${++directories}`
-        const options = { fileSystem: disk.fileSystem, reserveBytes: 0, segmentMaxBytes: 16_384 }
+        const logger = { debug() {}, info() {}, warn() {}, error() {} }
+        const options = { fileSystem: disk.fileSystem, logger, reserveBytes: 0, segmentMaxBytes: 16_384 }
         service.fullReads += 2
         const copy = async () => {
           const destination = await openWal(target, { encoding: json<Payload>(), ...options })
