@@ -41,6 +41,13 @@ export const FALSE_SUCCESS: readonly Mutant[] = [
     suites: ['test/system/failed-log.test.ts'],
   },
   {
+    name: 'a close() that has run out of space records a clean shutdown without an fsync',
+    file: 'src/file-log/writing/file-writer.ts',
+    from: 'await this.#syncRemainder()',
+    to: 'undefined',
+    suites: ['test/file-log/writing/full-during-close.test.ts'],
+  },
+  {
     name: 'a loaded checkpoint counts as durable',
     file: 'src/consumers/checkpoints/checkpoint.ts',
     from: 'position !== undefined && !isRemoteStore(this.#config.store)',
