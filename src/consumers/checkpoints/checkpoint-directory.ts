@@ -53,7 +53,8 @@ export class CheckpointDirectory implements CheckpointStore {
 
   load(name: string): StoredCheckpoint {
     const found = readCheckpoint(this.#fs, this.locate(name))
-    if (found.kind === 'missing') return found
+    // After an I/O error, such as EMFILE, the listing would fail too. A write checks the name again.
+    if (found.kind === 'missing' || ('error' in found && found.error.code === 'WAL_IO')) return found
     const conflict = findCaseConflict(name, this.#fs.listSync?.(this.#directory) ?? [])
     if (conflict !== undefined) throw caseConflictError(name, conflict, this.#directory)
     return found
