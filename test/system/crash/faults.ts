@@ -60,7 +60,19 @@ const permanent = ({ name, fault }: FaultKind): FaultKind => ({
   fault: { ...fault, sticky: true },
 })
 
-export const FAULTS: readonly FaultKind[] = [...BESIDE_CALLS, ...ONCE.flatMap(kind => [kind, permanent(kind)])]
+/** The write that close() waits for finds no space, which discards the rest of the queue. */
+const FULL_AT_CLOSE: FaultKind = {
+  name: 'ENOSPC-beside-close',
+  fault: { error: 'ENOSPC', filter: ({ kind, path }) => kind === 'write' && path.endsWith('.wal') },
+  isExhaustive: true,
+  reaction: 'close',
+}
+
+export const FAULTS: readonly FaultKind[] = [
+  ...BESIDE_CALLS,
+  ...ONCE.flatMap(kind => [kind, permanent(kind)]),
+  FULL_AT_CLOSE,
+]
 
 /** Fails the nth matching operation of a workload. It keeps counting when a crash replaces the file system. */
 export class InjectedFault {

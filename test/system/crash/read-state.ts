@@ -34,7 +34,7 @@ export function toModelEntry({
 
 /** Reads the entries and producers of an idle log, and checks that its key index agrees with the entries. */
 export async function readState(wal: WalReader<string>): Promise<LogState> {
-  const { firstIndex } = wal
+  const { firstIndex, status } = wal
   try {
     const { compactedIndex = 0 } = internalsOf(wal)!.log as { compactedIndex?: number }
     const entries = await readEntries(wal)
@@ -46,6 +46,8 @@ export async function readState(wal: WalReader<string>): Promise<LogState> {
   } catch (error) {
     // Retention ran between the reads, or took back a removal that found no space for the manifest.
     if (wal.firstIndex !== firstIndex) return readState(wal)
+    // The log failed between the reads, and fell back to its durable entries.
+    if (wal.status === 'failed' && status !== 'failed') return readState(wal)
     throw error
   }
 }
