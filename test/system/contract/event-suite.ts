@@ -235,20 +235,20 @@ export function eventSuite(createFixture: SimulatedFixtureFactory): void {
   })
 
   describe('a logger', () => {
-    test('receives a warning about an unknown file at startup', async () => {
+    test('receives an info line about an unknown file at startup', async () => {
       const fixture = createFixture()
       await fixture.write('notes.txt', Buffer.from('mine'))
-      const warned: [object, string | undefined][] = []
+      const lines: [object, string | undefined][] = []
       const quiet = () => undefined
       const logger = {
         debug: quiet,
-        info: quiet,
+        warn: quiet,
         error: quiet,
-        warn: (obj: object, msg?: string) => warned.push([obj, msg]),
+        info: (obj: object, msg?: string) => lines.push([obj, msg]),
       }
       const wal = await fixture.open({ logger })
       await wal.append('a')
-      expect(warned).toMatchObject([[{ name: 'notes.txt' }, expect.any(String)]])
+      expect(lines).toContainEqual([expect.objectContaining({ name: 'notes.txt' }), expect.any(String)])
     })
 
     test('that throws does not affect the log', async () => {

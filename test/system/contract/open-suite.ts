@@ -184,7 +184,7 @@ export function openSuite(createFixture: SimulatedFixtureFactory): void {
       await fixture.fs.createDirectory(`${fixture.directory}/folder`)
       const reported: unknown[] = []
       const quiet = () => undefined
-      const logger = { debug: quiet, info: quiet, error: quiet, warn: (obj: object) => reported.push(obj) }
+      const logger = { debug: quiet, warn: quiet, error: quiet, info: (obj: object) => reported.push(obj) }
       const wal = await fixture.open({ logger })
       expect(await collectIndexes(wal.replay())).toEqual(range(1, 25))
       await wal.close()
