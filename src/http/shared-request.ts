@@ -24,22 +24,36 @@ export function sharedUrlError(): WalError {
 }
 
 /**
- * The chunk for a `headers` function, whose entries throw if their content is read. Refusing every such function would
- * also refuse those that sign the body, renew a token or send an entry id, which are correct for any chunk.
+ * Makes a `headers` function fail if it reads the content of an entry. Refusing every such function would also refuse
+ * those that sign the body, renew a token or send an entry id, which are correct for any chunk.
  */
-export function withoutContent<T>(entries: ConsumerChunk<T>): ConsumerChunk<T> {
-  const { firstIndex, lastIndex, position } = entries
-  const guarded = entries.map(entry => new Proxy<Entry<T>>(entry, { get: readUnlessContent }))
-  return Object.assign(guarded, { firstIndex, lastIndex, position })
+export function refuseContentReads<T, Context, Result>(
+  headers: (entries: ConsumerChunk<T>, context: Context) => Result | Promise<Result>,
+): (entries: ConsumerChunk<T>, context: Context) => Promise<Result> {
+  return (entries, context) =>
+    new Promise((resolve, reject) => {
+      const guard: ProxyHandler<Entry<T>> = {
+        get(entry, field) {
+          if (!CONTENT_FIELDS.includes(field)) return Reflect.get(entry, field)
+          const error = refusedRead(String(field))
+          // Throwing is not enough. The function may catch it, and then use a default token or throw another error.
+          reject(error)
+          throw error
+        },
+      }
+      const { firstIndex, lastIndex, position } = entries
+      const guarded = entries.map(entry => new Proxy(entry, guard))
+      const result = headers(Object.assign(guarded, { firstIndex, lastIndex, position }), context)
+      Promise.resolve(result).then(resolve, reject)
+    })
 }
 
-function readUnlessContent(entry: Entry<unknown>, field: string | symbol): unknown {
-  if (!CONTENT_FIELDS.includes(field)) return Reflect.get(entry, field)
+function refusedRead(field: string): WalError {
   const error = invalidOption(
-    `A function as 'headers' of forwardToHttp() needs one entry per request to read an entry's '${String(field)}', or entries could be sent with each other's credentials. ${ADVICE}`,
+    `A function as 'headers' of forwardToHttp() needs one entry per request to read an entry's '${field}', or entries could be sent with each other's credentials. ${ADVICE}. To sign the request, read context.body instead`,
   )
   refusedReads.add(error)
-  throw error
+  return error
 }
 
 export function isRefusedRead(error: unknown): boolean {

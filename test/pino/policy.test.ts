@@ -12,6 +12,14 @@ const refusing =
   ({ lines }: Received) =>
     numbersOf(lines).some(isBad) ? status : 204
 
+it('lets a headers function read the lines, which all have one destination', async () => {
+  const sink = await startSink()
+  const transport = await openTransport({ url: sink.url, headers: ([line]) => ({ 'first-line': line!.data }) })
+  await transport.log(1, 3)
+  await until(() => sink.stored.length === 3 || transport.reports.length > 0)
+  expect(transport.reports).toEqual([])
+})
+
 describe('a refused line', () => {
   it.each([400, 403, 413, 422])('keeps every line while the sink refuses everything with %i', async status => {
     const sink = await startSink(() => status)
