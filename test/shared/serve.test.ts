@@ -1,6 +1,6 @@
 import { Socket } from 'node:net'
 import { describe, expect, expectTypeOf, it, onTestFinished, vi } from 'vitest'
-import { health, json, type Wal } from '../../src/index.js'
+import { aggregates, health, json, type Wal } from '../../src/index.js'
 import { type SharedWal, shareWal } from '../../src/shared/index.js'
 import { CALL_LIMIT } from '../../src/shared/protocol.js'
 import { callSuite, setWait, type TestFunctions, testService } from '../calls/call-suite.js'
@@ -43,6 +43,16 @@ describe.runIf(CAN_SHARE)('call() on a shared log', () => {
     await wal.call('add', 'one')
     // @ts-expect-error There is no such function.
     await expect(wal.call('remove')).rejects.toMatchObject({ code: 'WAL_UNSUPPORTED' })
+  })
+
+  it('rejects, and releases the log, if serve() uses aggregates() beside retention', async () => {
+    const { directory } = fixture()
+    const serve = (owned: Wal<unknown>) => ({ load: aggregates(owned, { initial: () => 0, evolve: n => n + 1 }).load })
+    const options = { encoding: json(), serve }
+    await expect(shareWal(directory, { ...options, retention: { maxSegments: 2 } })).rejects.toThrow("has 'retention'")
+
+    await using wal = await shareWal(directory, options)
+    expect(await wal.call('load', 'order')).toEqual({ state: 0, version: 0 })
   })
 
   it('fails no call and repeats none during clean handovers', async () => {

@@ -116,7 +116,7 @@ export function aggregatesSuite(createFixture: FixtureFactory): void {
   test('aggregates() refuses retention, and advises removing it only while the history is complete', async () => {
     const wal = await createFixture().openAs(json<Event>(), { retention: { maxAgeMs: 3_600_000 } })
     const refusal = () => walError((async () => aggregates(wal, history))(), 'WAL_INVALID_OPTION')
-    expect((await refusal()).message).toContain('Open the log without that option')
+    expect((await refusal()).message).toContain('without that option. Then check that firstIndex is still 1')
 
     for (const id of 'ab') await wal.append({ id }, { key: id })
     await wal.truncateBefore(2)
