@@ -39,9 +39,9 @@ export interface ConsumerOptions<T = unknown> {
 
 /** Options for `WalConsumer.chunks()`. */
 export interface ConsumerReadOptions {
-  /** See {@link ReadOptions.chunkMaxEntries}. */
+  /** Maximum entries per chunk. Default: unlimited. */
   chunkMaxEntries?: number | undefined
-  /** See {@link ReadOptions.chunkMaxBytes}. Unless this is set, a backlog on disk comes in chunks of about 128 KiB. */
+  /** See `ReadOptions.chunkMaxBytes`. Unless this is set, a backlog on disk comes in chunks of about 128 KiB. */
   chunkMaxBytes?: number | undefined
   signal?: AbortSignal | undefined
   /** Whether waiting for new entries keeps the process alive. Default: true. */
@@ -102,9 +102,9 @@ export interface DeadLetterLog<T> {
 
 /** Options for `WalConsumer.run()`. */
 export interface RunOptions<T> {
-  /** See {@link ReadOptions.chunkMaxEntries}. */
+  /** Maximum entries per chunk. Default: unlimited. */
   chunkMaxEntries?: number | undefined
-  /** See {@link ReadOptions.chunkMaxBytes}. Unless this is set, a backlog on disk comes in chunks of about 128 KiB. */
+  /** See `ReadOptions.chunkMaxBytes`. Unless this is set, a backlog on disk comes in chunks of about 128 KiB. */
   chunkMaxBytes?: number | undefined
   /** Stops the run and aborts `context.signal`, so the current chunk is redelivered later. See also `drain()`. */
   signal?: AbortSignal | undefined
