@@ -142,8 +142,13 @@ export function closeSuite(createFixture: SimulatedFixtureFactory): void {
     }
     describe.each(Object.entries(selections))('with a tail of %s', (_name, selection) => {
       test('fails it if it is behind', async () => {
-        const wal = await createFixture().open()
-        await wal.appendBatch(['1', '2', '3'], { key: 'a' })
+        const fixture = createFixture()
+        const earlier = await fixture.open()
+        await earlier.appendBatch(['1', '2', '3'], { key: 'a' })
+        await earlier.append('4', { key: 'a' })
+        await earlier.close()
+
+        const wal = await fixture.open()
         const [tail, stream] = [wal.tail(selection), wal.readable(selection)]
         await wal.close()
         await walError(collectIndexes(tail), 'WAL_CLOSED')
@@ -161,6 +166,17 @@ export function closeSuite(createFixture: SimulatedFixtureFactory): void {
         wal.submit('4', { key: 'b' })
         await wal.close()
         expect(await seen).toContain(3)
+      })
+
+      test('ends it normally if other keys were appended while its reader handled the last entry', async () => {
+        const wal = await createFixture().open()
+        await wal.append('1', { key: 'a' })
+        const tail = wal.tail(selection)
+        await tail.next()
+        await wal.append('2', { key: 'b' })
+        await wal.append('3', { key: 'b' })
+        await wal.close()
+        expect(await collectIndexes(tail)).toEqual(selection === selections.all ? [2, 3] : [])
       })
 
       test('never ends it before the final commits if it has just started', async () => {
