@@ -60,3 +60,20 @@ it.each(['checkpoint()', 'the end of a run'])('stores no checkpoint beyond the d
   expect(rebooted.consumer('c').checkpointIndex).toBe(2)
   await rebooted.close()
 })
+
+it('does not fail the log if the sync of the new directory for checkpoints fails beside sync()', async () => {
+  const { wal, fileSystem } = await open()
+  const syncDirectory = fileSystem.syncDirectory.bind(fileSystem)
+  fileSystem.syncDirectory = async path => {
+    if (path !== '/log') return syncDirectory(path)
+    fileSystem.syncDirectory = syncDirectory
+    await wal.sync() // Its ownership check sees the directory, which is then removed again.
+    throw Object.assign(new Error('Too many open files'), { code: 'EMFILE' })
+  }
+  const consumer = wal.consumer('c')
+  consumer.seek(2)
+  await expect(consumer.checkpoint()).rejects.toMatchObject({ code: 'WAL_IO' })
+
+  await consumer.checkpoint()
+  expect(await wal.append(3)).toBe(3)
+})
