@@ -99,7 +99,10 @@ export class DepartedReader {
     return (await this.#isOutranked(file, position)) ? undefined : position
   }
 
-  /** Whether a listed file continues the position. If the position moved past that file, it would look edited. */
+  /**
+   * Whether a listed file continues the position. If the position moved past that file, it would look edited. That file
+   * then takes the departed one's place before their successor.
+   */
   async #isOutranked(file: TrackedFile, position: Known): Promise<boolean> {
     const inventory = this.#inventory
     // A copy of the sampled bytes may already have a position of its own.
@@ -113,7 +116,9 @@ export class DepartedReader {
         const known = other.path === file.path || !isUnstored(other) ? { ...position, ...file.sample } : position
         return !provesTooLittle(subject, known) && continues(subject.content, known)
       }).catch(unlessChanged)
-      if (outranks) return true
+      if (!outranks) continue
+      other.firstPath = file.firstPath
+      return true
     }
     return false
   }

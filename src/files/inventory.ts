@@ -17,8 +17,8 @@ const RETRY_FACTOR = 6
 
 export interface TrackedFile {
   readonly key: string
-  /** Its path when this call first listed it. */
-  readonly firstPath: string
+  /** The earliest known path of its bytes, which is where its successor appears. */
+  firstPath: string
   path: string
   name: string
   /** The latest that a listing or a visit has seen. */

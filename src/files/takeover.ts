@@ -26,8 +26,8 @@ function isRotation(subject: Subject, position: Position, longAgo: number): bool
   if ((position.missingSince ?? Infinity) < longAgo) return false
   if (position.offset >= PROOF_BYTES) {
     // svlogd and s6-log give a compressed file an unrelated name.
-    const wasJustCompressed = position.wasListed && position.gzipHash === '' && subject.content.gzipHash !== ''
-    return wasJustCompressed || isRotatedCopy(subject, position)
+    const wasCompressed = position.gzipHash === '' && subject.content.gzipHash !== ''
+    return wasCompressed || isRotatedCopy(subject, position)
   }
   const stems = [subject.stem, subject.active?.stem, placeOf(inParentFolder(subject.name)).stem]
   return isRotatedCopy(subject, position) && stems.includes(position.stem)

@@ -41,7 +41,10 @@ export interface FollowFilesOptions<In = unknown> {
   unterminated?: 'wait' | 'keep' | undefined
   /** With `'store'`, a file that looks like an edited one is stored from its start. Default: `'refuse'`. */
   edited?: 'refuse' | 'store' | undefined
-  /** The milliseconds for which a file must be unchanged to count as settled, or in doubt to be refused. Default: 10,000. */
+  /**
+   * The milliseconds for which a file must be unchanged to count as settled, or in doubt to be refused. A call with `once`
+   * does not wait, and relies on the file's change time. Default: 10,000.
+   */
   settleMs?: number | undefined
   /** The milliseconds between listings if the system reports no change, as on NFS. Default: 10 per file, at least 1,000. */
   pollMs?: number | undefined

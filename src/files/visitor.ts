@@ -11,7 +11,7 @@ import type { Losses } from './losses.js'
 import { placeOf } from './names.js'
 import { FileChanged, HEAD_BYTES, ignoreUnreadable, type OpenFile, UnreadableFile } from './open-file.js'
 import type { Position } from './positions.js'
-import { activeOf, endsBefore, endsEarly, successorOf } from './rotation.js'
+import { activeOf, endsBefore, endsEarly, noteFormerPlace, successorsOf } from './rotation.js'
 import { type Sample, sampleOf } from './sample.js'
 import { describeTakeover, mayHaveReusedInode } from './takeover.js'
 
@@ -80,7 +80,7 @@ export class Visitor {
   /** Opens and samples a file that has no position, because it may be rotated or removed before its turn comes. */
   async preview(file: TrackedFile): Promise<void> {
     const { stats, sample, sampledAt } = file
-    if (file.position !== undefined || stats.size === 0n || file.name.endsWith('.gz')) return
+    if (file.position !== undefined || file.name.endsWith('.gz')) return
     if (!hasChanged(file) || (sampledAt !== undefined && isUnchanged(sampledAt, stats))) return
 
     const takeSample = async (open: OpenFile) => {
@@ -155,9 +155,8 @@ export class Visitor {
     const { content, isSettled } = subject
     let hasEnded = isSettled || options.recordStart === undefined
     if (content.size > position.offset) {
-      const successor = hasEnded ? undefined : successorOf(file, inventory)
-      if (successor !== undefined)
-        hasEnded = (await endsBefore(successor, open, content, signal)) && endsEarly(file, content)
+      if (!hasEnded && position.offset > 0 && position.stem !== subject.stem) noteFormerPlace(file, position, inventory)
+      hasEnded ||= (await endsBefore(successorsOf(file, inventory), open, content, signal)) && endsEarly(file, content)
       await open.sync()
     }
     inventory.noteStored(file, position)

@@ -1,6 +1,7 @@
 // Files that leave the folder: what is still read of them, and when that is a warning.
 import * as fs from 'node:fs'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { Inventory } from '../../src/files/inventory.js'
 import { eventually, lines, NEVER_SETTLES, rotations, setUp } from './rig.js'
 
 const VANISHED = 'a file vanished before it was read to its end'
@@ -42,6 +43,18 @@ describe('a busy file', () => {
     }
     await run({ parse })
     expect(await stored()).toEqual(['a', 'b'])
+  })
+
+  it('is read if it was empty when it was last listed', async () => {
+    const { wal, path, follow, scanned, stored } = await setUp()
+    fs.writeFileSync(path('a.log'), '')
+    follow(NEVER_SETTLES)
+    await scanned()
+    fs.appendFileSync(path('a.log'), 'a\n')
+    fs.rmSync(path('a.log'))
+    await scanned()
+    await wal.sync()
+    expect(await stored()).toEqual(['a'])
   })
 
   it('yields to a listed file that continues it, and its abandoned bytes are reported', async () => {
@@ -112,16 +125,42 @@ describe('warnings', () => {
   })
 
   it('are not logged if a file is compressed under an unrelated name', async () => {
-    const { wal, path, follow, scanned, warnings } = await setUp()
+    const { wal, path, run, warnings } = await setUp()
     fs.writeFileSync(path('current'), lines('a', 100))
-    const stop = follow(NEVER_SETTLES)
-    await wal.waitForCommit(100)
+    await run()
     fs.appendFileSync(path('current'), 'last\n')
     rotations.compress(path('current'), path('../archive'))
     fs.renameSync(path('../archive.gz'), path('@4000.s'))
-    await scanned()
-    await stop()
+    await run()
     expect([wal.lastIndex, warnings()]).toEqual([101, []])
+  })
+
+  it.each([
+    ['it begins with a hole', 5000, false],
+    ['the call ends before it has listed the copy', 0, true],
+  ])('are not logged if copytruncate empties a file before its visit, and %s', async (_, holeBytes, aborts) => {
+    const { wal, path, run, warnings } = await setUp()
+    fs.writeFileSync(path('a.log'), '\0'.repeat(holeBytes) + lines('a', 100))
+    await run()
+    fs.appendFileSync(path('a.log'), 'last\n')
+    fs.writeFileSync(path('older'), 'rotate\n')
+    fs.utimesSync(path('older'), 1, 1)
+
+    const stop = new AbortController()
+    const { depart } = Inventory.prototype
+    const spy = vi.spyOn(Inventory.prototype, 'depart').mockImplementation(function (this: Inventory, ...args) {
+      depart.apply(this, args)
+      if (aborts) stop.abort()
+    })
+    onTestFinished(() => spy.mockRestore())
+    function parse(data: string) {
+      if (data === 'rotate') rotations.copytruncate(path('a.log'), path('a.log.1'))
+      return { data }
+    }
+    await run({ parse, signal: stop.signal })
+    await run()
+    expect(wal.lastIndex).toBe(102)
+    expect(warnings()).not.toContain(VANISHED)
   })
 
   it('are logged for a file that is replaced without a copy', async () => {

@@ -1,12 +1,20 @@
 import * as fs from 'node:fs'
+import { gzipSync } from 'node:zlib'
 import { describe, expect, it, vi } from 'vitest'
-import { eventually, NEVER_SETTLES, reasons, rotations, setUp } from './rig.js'
+import { eventually, lines, NEVER_SETTLES, reasons, rotations, setUp } from './rig.js'
 
 const RECORDS = { recordStart: /^R\d+ /, parse: (data: string) => ({ data }) }
 const BUSY = { ...RECORDS, ...NEVER_SETTLES }
 
 const record = (id: number) => `R${id} failed\n  at ${id}`
 const records = (...ids: number[]) => ids.map(id => `${record(id)}\n`).join('')
+
+function writeInOrder(path: (name: string) => string, files: Record<string, string | Buffer>): void {
+  for (const [time, [name, content]] of Object.entries(files).entries()) {
+    fs.writeFileSync(path(name), content)
+    fs.utimesSync(path(name), time, time)
+  }
+}
 
 describe('recordStart', () => {
   it('requires parse', async () => {
@@ -110,6 +118,58 @@ describe('the last record of a busy file', () => {
     fs.writeFileSync(path(second), records(2, 3))
     await run(BUSY)
     expect(await stored()).toEqual(ids.map(record))
+  })
+
+  it.each([
+    ['compress', 'running'],
+    ['copytruncate', 'running'],
+    ['compress', 'down'],
+    ['rename', 'down'],
+  ] as const)('precedes its successor after %s to an unrelated name, while the program is %s', async (how, state) => {
+    const { wal, path, follow, run, stored, scanned } = await setUp()
+    fs.writeFileSync(path('a.log'), lines('banner', 100) + records(1))
+    const stop = follow(BUSY)
+    await scanned()
+    if (state === 'down') await stop()
+    rotations[how](path('a.log'), path('archive'))
+    fs.appendFileSync(path('a.log'), records(2, 3))
+    // Compression can end before or after the successor's last write.
+    const writtenAt = Date.now() / 1000 + (how === 'compress' && state === 'running' ? -1 : 1)
+    fs.utimesSync(path('a.log'), writtenAt, writtenAt)
+    await (state === 'down' ? run(BUSY) : scanned())
+    await wal.sync()
+    expect((await stored()).slice(1)).toEqual([1, 2].map(record))
+  })
+
+  it('precedes a rotated successor if an empty file was compressed between them', async () => {
+    const { path, run, stored } = await setUp()
+    const files = { 'a.log.1': records(1), 'a.log.2.gz': gzipSync(''), 'a.log.3': records(2, 3), 'a.log': '' }
+    writeInOrder(path, files)
+    await run(BUSY)
+    expect(await stored()).toEqual([1, 2].map(record))
+  })
+
+  it('precedes a successor that gets its first bytes after the rotation was seen', async () => {
+    const { wal, path, follow, stored, scanned } = await setUp()
+    fs.writeFileSync(path('a.log.1'), records(1))
+    fs.writeFileSync(path('a.log'), '')
+    follow(BUSY)
+    await scanned()
+    fs.appendFileSync(path('a.log'), records(2, 3))
+    await wal.waitForCommit(1)
+    expect((await stored())[0]).toBe(record(1))
+  })
+
+  it('precedes the next file if the active one is truncated during the scan', async () => {
+    const { path, run, stored } = await setUp()
+    const files = { older: records(0, 9), 'a.log.1': records(1), 'a.log.2': records(2, 3), 'a.log': records(4) }
+    writeInOrder(path, files)
+    function parse(data: string) {
+      if (data === record(0)) rotations.copytruncate(path('a.log'), path('a.log.3'))
+      return { data }
+    }
+    await run({ ...BUSY, parse })
+    expect(await stored()).toEqual([0, 1, 2, 3].map(record))
   })
 
   it('does not end where an unfinished copy ends', async () => {
