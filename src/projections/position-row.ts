@@ -1,6 +1,7 @@
 import { reasonOf, WalError } from '../core/errors.js'
 import type { ReadModelOptions } from './read-model-options.js'
-import { type Database, firstRow, fromDriver, inTransaction } from './sqlite-driver.js'
+import { type Database, firstRow, fromDriver, hasOpenTransaction, inTransaction } from './sqlite-driver.js'
+import { ADOPTING } from './view-errors.js'
 
 type Definition = Pick<ReadModelOptions<unknown>, 'database' | 'tables' | 'keyPrefix'>
 type Statement = ReturnType<Database['prepare']>
@@ -13,7 +14,6 @@ const CREATE_TABLE =
 const INTO = 'INTO walrus_position (name, tables, key_prefix, position)'
 
 const CHANGING = 'walrus-wal/docs/guides/projections.md#changing-a-read-model'
-const ADOPTING = 'walrus-wal/docs/reference/projections.md#adopting-a-filled-table'
 
 /**
  * A read model's row in `walrus_position`.
@@ -24,6 +24,7 @@ const ADOPTING = 'walrus-wal/docs/reference/projections.md#adopting-a-filled-tab
  * No message advises emptying a table. It may be the only record of deleted entries, or the log may be the wrong one.
  */
 export class PositionRow {
+  readonly wasCreated: boolean
   readonly #name: string
   readonly #database: Database
   readonly #log: { readonly firstIndex: number }
@@ -47,8 +48,12 @@ export class PositionRow {
     // A driver that binds only its first argument would update no row if the name were a parameter.
     this.#update = database.prepare(`UPDATE walrus_position SET position = ? WHERE name = ${quote(name)}`)
     this.#select = database.prepare('SELECT position, tables, key_prefix FROM walrus_position WHERE name = ?')
+    this.wasCreated = this.#isNew()
+    if (!this.wasCreated) return
+
     // Only a new definition needs the write lock. Another process may get it first, so the checks are repeated.
-    if (this.#isNew()) inTransaction(database, () => this.#isNew() && this.#store())
+    if (hasOpenTransaction(database) === true) this.#store()
+    else inTransaction(database, () => this.#isNew() && this.#store())
   }
 
   /** Checks the row each time, so that a process with outdated code stops when another retires its read model. */
@@ -145,18 +150,22 @@ export class PositionRow {
 
     const { added, removed } = this.#changesSince(row)
     const problem = `was built with the tables ${row.tables}, not ${this.#tablesJson}.`
+    const ifAdded = `An added table would lack the earlier entries. ${rebuild} A read model of its own is right for an added table only if its apply() reads no table of another read model.`
     // A rebuild that has kept the old name changes the list as a rename does. The UPDATE would leave its tables incomplete.
     const goneCount = removed.filter(table => this.#isMissing(table)).length
-    if (added.length > goneCount || !added.every(table => this.#hasRows(table)))
+    if (added.length > goneCount) return this.#mismatch(`${problem} ${ifAdded}`)
+
+    const update = `UPDATE walrus_position SET tables = ${quote(this.#tablesJson)} WHERE name = ${quote(this.#name)};`
+    const empty = added.find(table => !this.#hasRows(table))
+    if (empty !== undefined)
       return this.#mismatch(
-        `${problem} An added table would lack the earlier entries. ${rebuild} A read model of its own is right for an added table only if its apply() reads no table of another read model.`,
+        `${problem} '${empty}' has no rows, so it is probably new. ${ifAdded} Only if you have just renamed tables with ALTER TABLE, and this one had no rows before either, run: ${update}`,
       )
 
     const condition =
       added.length > 0
         ? 'If you have only renamed tables, with ALTER TABLE'
         : `If apply() will never again read or write ${JSON.stringify(removed)}`
-    const update = `UPDATE walrus_position SET tables = ${quote(this.#tablesJson)} WHERE name = ${quote(this.#name)};`
     return this.#mismatch(`${problem} ${condition}, run: ${update}`)
   }
 

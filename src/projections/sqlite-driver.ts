@@ -20,6 +20,12 @@ export function inTransaction<Result>(database: Database, work: () => Result): R
   }
 }
 
+/** Undefined if the driver does not tell. The two names are node:sqlite's and better-sqlite3's. */
+export function hasOpenTransaction(database: object): boolean | undefined {
+  const state = database as { isTransaction?: boolean; inTransaction?: boolean }
+  return state.isTransaction ?? state.inTransaction
+}
+
 /** Runs a query once. Drivers return null or undefined if it has no rows. */
 export function firstRow<Row = object>(database: Database, sql: string, ...values: string[]): Row | undefined {
   const statement = fromDriver(database.prepare(sql))

@@ -2,7 +2,7 @@ import { reasonOf, WalError } from '../core/errors.js'
 import { invalidOption } from '../core/validate.js'
 import { builtin } from '../util/builtins.js'
 import { systemClock } from '../util/clock.js'
-import { nextTurn, sleep } from '../util/timers.js'
+import { nextTurn, sleep, TIME_SLICE_MS } from '../util/timers.js'
 import { type Database, firstRow, fromDriver, inTransaction } from './sqlite-driver.js'
 
 type PragmaColumn = 'synchronous' | 'journal_mode' | 'file' | 'busy' | 'timeout' | 'busy_timeout' | 'secure_delete'
@@ -17,6 +17,8 @@ const MAX_LOCK_POLL_MS = 100
 /** By default, SQLite starts its -wal file over after about 4 MiB. On a full disk, the view needs that room to go on. */
 const USUAL_WAL_BYTES = 5 << 20
 const LARGE_WAL_BYTES = 32 << 20
+const WAL_HEADER_BYTES = 32
+const REWRITE_STEP_BYTES = 8 << 20
 
 /** A row of `walrus_position` that tells other processes of a failed sync. No read model's name starts with a dot. */
 const FAILED_SYNC = "'.failed-sync'"
@@ -24,7 +26,7 @@ const FAILED_SYNC = "'.failed-sync'"
 const failedSyncs = /* @__PURE__ */ new Set<string>()
 
 /** By log and by connection. */
-const lastTurns = /* @__PURE__ */ new WeakMap<object, Promise<void>>()
+const lastTurns = /* @__PURE__ */ new WeakMap<object, Promise<unknown>>()
 
 /** The database of a read model as a file: its locks, its syncs and the size of its -wal file. */
 export class SqliteFile {
@@ -106,7 +108,7 @@ export class SqliteFile {
     for (let delayMs = 1; ; delayMs = Math.min(2 * delayMs, MAX_LOCK_POLL_MS)) {
       await this.#ownTurn()
       try {
-        return this.#withoutWaiting(work)
+        return this.#waitingAtMost(0, work)
       } catch (error) {
         if (!isLocked(error)) throw error
         deadline ??= systemClock.monotonic() + this.#busyTimeoutMs
@@ -135,9 +137,9 @@ export class SqliteFile {
     return Number(timeout ?? busy_timeout ?? 0)
   }
 
-  #withoutWaiting<Result>(work: () => Result): Result {
+  #waitingAtMost<Result>(maxMs: number, work: () => Result): Result {
     const timeoutMs = this.#busyTimeoutMs
-    return timeoutMs > 0 ? this.#withPragma('busy_timeout', '0', timeoutMs, work) : work()
+    return timeoutMs > maxMs ? this.#withPragma('busy_timeout', String(maxMs), timeoutMs, work) : work()
   }
 
   // ---- commits and syncs
@@ -158,8 +160,9 @@ export class SqliteFile {
    *
    * That proves nothing after a failed sync. Linux does not write those pages again, and a hole in the -wal file cuts off
    * all later commits. So the -wal file must first be emptied, which writes its pages to the main file and syncs that.
+   * Then the main file is written again, and only then is the failure forgotten. After a crash, all steps are repeated.
    *
-   * An earlier process may have died before it could record a failure, so the file is also emptied once after each start.
+   * An earlier process may have died before it could record a failure, so the -wal file is also emptied after each start.
    * That does not wait for queries: beside a replicator, which always has one open, retention would stop for good.
    */
   sync(write: () => void): void {
@@ -169,18 +172,35 @@ export class SqliteFile {
 
     // EXTRA equals FULL in WAL mode. A rollback journal needs it, or the journal can return and undo the commit.
     this.#withSynchronous('EXTRA', () => {
-      if (hasFailed && !this.emptyWal())
+      if (hasFailed && !this.#emptyWal())
         throw new Error(
           'an earlier sync has failed, so the -wal file must be emptied, but another connection has a query or a transaction open',
         )
       if (!this.#hasEmptiedWal) this.#tryToEmptyWal()
 
       this.transaction(() => {
-        if (hasFailed) database.exec(`DELETE FROM walrus_position WHERE name = ${FAILED_SYNC}`)
+        if (hasFailed) {
+          this.#rewriteMainFile()
+          database.exec(`DELETE FROM walrus_position WHERE name = ${FAILED_SYNC}`)
+        }
         write()
       })
     })
     failedSyncs.delete(this.#path)
+  }
+
+  /**
+   * Beside an open query, a checkpoint copies some pages to the main file without a sync. SQLite does not copy them again
+   * if a later sync fails, so the file is corrupt on disk. VACUUM would write them, but needs space and can change rowids.
+   *
+   * Call it with the write lock. If the -wal file is empty too, no connection can change the main file.
+   */
+  #rewriteMainFile(): void {
+    const walBytes = this.#walBytes
+    if (walBytes === undefined || process.platform !== 'linux') return
+    // This message makes whenUnlocked() try again.
+    if (walBytes > WAL_HEADER_BYTES) throw new Error('database is locked by the commits of another connection')
+    rewriteInPlace(this.#path)
   }
 
   #withSynchronous(level: 'NORMAL' | 'EXTRA', work: () => void): void {
@@ -210,8 +230,30 @@ export class SqliteFile {
 
   // ---- the -wal file
 
+  /** Undefined if there is no such file. The database is on the real disk, whichever FileSystem the log has. */
+  get #walBytes(): number | undefined {
+    return this.#path ? builtin('fs').statSync(`${this.#path}-wal`, { throwIfNoEntry: false })?.size : undefined
+  }
+
+  /**
+   * Resolves to false if other connections are in the way for the whole busy timeout. Each attempt blocks only briefly.
+   * The read models of the connection wait meanwhile: between their commits, overlapping queries would never leave a gap.
+   */
+  emptyWalWhenFree(): Promise<boolean> {
+    const emptying = this.#ownTurn().then(async () => {
+      const deadline = systemClock.monotonic() + this.#busyTimeoutMs
+      while (!this.#waitingAtMost(TIME_SLICE_MS, () => this.#emptyWal())) {
+        if (systemClock.monotonic() >= deadline) return false
+        await sleep(MAX_LOCK_POLL_MS)
+      }
+      return true
+    })
+    lastTurns.set(this.#database, Promise.allSettled([emptying]))
+    return emptying
+  }
+
   /** Returns false if another connection is in the way. Does nothing unless the journal mode is WAL. */
-  emptyWal(): boolean {
+  #emptyWal(): boolean {
     if (this.#watchingSyncs(() => this.#pragma('wal_checkpoint(TRUNCATE)')).busy) return false
     this.#hasEmptiedWal = true
     return true
@@ -219,7 +261,7 @@ export class SqliteFile {
 
   #tryToEmptyWal(): boolean {
     try {
-      return this.#withoutWaiting(() => this.emptyWal())
+      return this.#waitingAtMost(0, () => this.#emptyWal())
     } catch (error) {
       if (isLocked(error) || isFull(error)) return false
       throw error
@@ -234,10 +276,8 @@ export class SqliteFile {
    * the file can only be emptied if the main file has room for its pages.
    */
   limitWal(): boolean {
-    if (!this.#path) return true
     const path = `${this.#path}-wal`
-    // The database is on the real disk, whichever FileSystem the log has.
-    const bytes = builtin('fs').statSync(path, { throwIfNoEntry: false })?.size ?? 0
+    const bytes = this.#walBytes ?? 0
     const hasRoom = bytes <= USUAL_WAL_BYTES || bytes <= freeBytes(path)
     if ((hasRoom && bytes <= LARGE_WAL_BYTES) || this.#tryToEmptyWal()) {
       this.#reportAboveBytes = undefined
@@ -257,6 +297,39 @@ export class SqliteFile {
     const message = `Nothing is applied while ${this.#path}-wal is larger than the free space on its disk. End the long query or transaction that keeps SQLite from emptying it, or free some space. Do not delete that file, which has committed rows.`
     throw new WalError('WAL_NO_SPACE', message)
   }
+}
+
+/** Writes each byte to where it already is, so neither a crash nor a reader can see a change. */
+function rewriteInPlace(path: string): void {
+  const fs = builtin('fs')
+  const fd = descriptorOf(path)
+  const buffer = Buffer.allocUnsafe(REWRITE_STEP_BYTES)
+  for (let offset = 0; ; ) {
+    const length = fs.readSync(fd, buffer, 0, buffer.length, offset)
+    if (length === 0) return
+    offset += fs.writeSync(fd, buffer, 0, length, offset)
+    // At each step, so that an attempt on a disk that still fails ends early.
+    fs.fsyncSync(fd)
+  }
+}
+
+/**
+ * Finds SQLite's descriptor of a file, which it does not close while it has a lock. One of our own could never be closed,
+ * because that would release SQLite's locks: https://sqlite.org/howtocorrupt.html, section 2.2.
+ */
+function descriptorOf(path: string): number {
+  const fs = builtin('fs')
+  const file = fs.statSync(path, { bigint: true })
+  for (const name of fs.readdirSync('/proc/self/fd')) {
+    try {
+      const { dev, ino } = fs.fstatSync(Number(name), { bigint: true })
+      if (dev !== file.dev || ino !== file.ino) continue
+      if (fs.lstatSync(`/proc/self/fd/${name}`).mode & fs.constants.S_IWUSR) return Number(name)
+    } catch {
+      // It was closed after the listing.
+    }
+  }
+  throw new Error(`an earlier sync has failed, and ${path} cannot be written again, because it is not open for writing`)
 }
 
 /** Infinity if the file system does not tell. */

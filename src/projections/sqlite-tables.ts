@@ -10,6 +10,7 @@ import { discardIfPromise } from '../util/promises.js'
 import { TIME_SLICE_MS } from '../util/timers.js'
 import { PositionRow } from './position-row.js'
 import type { ReadModelOptions } from './read-model-options.js'
+import { hasOpenTransaction } from './sqlite-driver.js'
 import { SqliteFile } from './sqlite-file.js'
 
 /** What has been read, and not applied yet. */
@@ -23,12 +24,14 @@ const WAL_GROWTH = 'Another connection has a long query or transaction open. The
 
 /** The tables of a read model, for both `catchUp()` and `run()`. */
 export class SqliteTables<T> {
+  readonly name: string
   readonly file: SqliteFile
   readonly #options: ReadModelOptions<T>
   readonly #onDeleteRule: OnDeleteRule
   readonly #row: PositionRow
 
   constructor(internals: WalInternals, name: string, options: ReadModelOptions<T>) {
+    this.name = name
     this.#options = options
     const problem =
       'A read model may keep the rows of a deleted key. Pass onDelete(key) to readModel(), and delete them there'
@@ -47,6 +50,11 @@ export class SqliteTables<T> {
     for (const name of ['apply', 'onDelete'] as const)
       if (types.isAsyncFunction(this.#options[name]))
         throw wrongType(`${name}() must be synchronous, but is an async function. Nothing was applied`)
+  }
+
+  /** Whether the database has learned of this read model only now. */
+  get isNew(): boolean {
+    return this.#row.wasCreated
   }
 
   position(): string | undefined {
@@ -89,8 +97,8 @@ export class SqliteTables<T> {
     })
   }
 
-  emptySqliteLog(): void {
-    if (this.file.emptyWal()) return
+  async emptySqliteLog(): Promise<void> {
+    if (await this.file.emptyWalWhenFree()) return
     const message =
       "compact() cannot empty SQLite's write-ahead log, because another connection has a query or a transaction open. Deleted rows may still be on disk. Call it again once that has ended."
     throw new WalError('WAL_TIMEOUT', message)
@@ -142,9 +150,8 @@ function callInTransaction<T>(
     )
 
   // SQLite rolls back by itself after some errors, such as a full disk. If the callback has caught one, the remaining entries and
-  // the position would each commit alone, without the entries before them. The two names are node:sqlite's and better-sqlite3's.
-  const { isTransaction, inTransaction } = database as { isTransaction?: boolean; inTransaction?: boolean }
-  if ((isTransaction ?? inTransaction) === false)
+  // the position would each commit alone, without the entries before them.
+  if (hasOpenTransaction(database) === false)
     throw wrongType(
       `${name}() ended the transaction at ${nameOf(entry)}. It must not commit, roll back or catch the errors of SQLite`,
     )

@@ -13,8 +13,8 @@ const LINGER_MS = 50
  * The tables of a read model, as the view of run(). Throws if they are not fit for it. To the run, a `catchUp()` is just
  * another instance, which is sometimes faster.
  */
-export function sqliteView<T>(tables: SqliteTables<T>, name: string): View<T> {
-  const { file } = tables
+export function sqliteView<T>(tables: SqliteTables<T>): View<T> {
+  const { file, name } = tables
 
   function assertOpen(): void {
     if (!file.isClosed) return

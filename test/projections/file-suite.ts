@@ -7,6 +7,7 @@ import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { openLog } from '../helpers/open-log.js'
+import { IS_LINUX } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import { type Database, sumsIn } from './read-model-suite.js'
@@ -102,6 +103,57 @@ export function fileSuite(connect: (path: string) => Database): void {
       },
     )
 
+    describe.runIf(IS_LINUX)('the main file, whose pages SQLite may not copy again,', () => {
+      async function afterFailure() {
+        const context = await setUp()
+        // A descriptor that cannot write, as that of a read-only connection.
+        fs.writeFileSync(context.path, '')
+        const readOnly = fs.openSync(context.path, 'r')
+        onTestFinished(() => fs.closeSync(readOnly))
+        const database = context.open()
+        const model = sumsIn(database, context.wal)
+        failCommit(database, 'disk I/O error')
+        await expect(context.append().then(model.catchUp)).rejects.toThrow('disk I/O error')
+        await model.catchUp().then(() => context.wal.rotate())
+        onTestFinished(() => void vi.restoreAllMocks())
+        return { ...context, database, model }
+      }
+
+      it('is written again and synced before retention continues', async () => {
+        const { wal, path, model, eventually } = await afterFailure()
+        const write = vi.spyOn(fs, 'writeSync')
+        const fsync = vi.spyOn(fs, 'fsyncSync').mockImplementation(() => expect.fail('EIO'))
+        const running = model.run()
+        await eventually(() => wal.firstIndex > 1 || health(wal).reasons.join().includes('EIO'))
+        expect(wal.firstIndex).toBe(1)
+
+        fsync.mockRestore()
+        await eventually(() => wal.firstIndex === 2)
+        const { size, ino } = fs.statSync(path)
+        expect(write).toHaveLastReturnedWith(size)
+        // The descriptor is still open. Closing any would release SQLite's locks.
+        const descriptors = [...new Set(write.mock.calls.map(([fd]) => fd))]
+        expect(descriptors.map(fd => fs.fstatSync(fd).ino)).toEqual([ino])
+        await Promise.all([wal.close(), running])
+      })
+
+      it('is left alone while another connection could copy a commit to it', async () => {
+        const { wal, database, model, open, eventually } = await afterFailure()
+        const [other, exec, write] = [open(), database.exec.bind(database), vi.spyOn(fs, 'writeSync')]
+        database.exec = sql => {
+          if (sql === 'BEGIN IMMEDIATE') other.exec('CREATE TABLE passing (n); DROP TABLE passing')
+          return exec(sql)
+        }
+        const running = model.run()
+        await eventually(() => wal.firstIndex > 1 || health(wal).reasons.join().includes('locked'))
+        expect([wal.firstIndex, write.mock.calls.length]).toEqual([1, 0])
+
+        database.exec = exec
+        await eventually(() => wal.firstIndex === 2)
+        await Promise.all([wal.close(), running])
+      })
+    })
+
     it('writes the commits that it finds at its start again, because a killed process has recorded nothing', async () => {
       const context = await setUp()
       const { wal, open, append, eventually } = context
@@ -112,6 +164,38 @@ export function fileSuite(connect: (path: string) => Database): void {
       expect(safeRows(context)).toBe(1)
       await Promise.all([wal.close(), running])
     })
+  })
+
+  it("can be created in the caller's transaction, and stops if that is rolled back", async () => {
+    const { wal, open, append } = await setUp()
+    const database = open()
+    function migrate(end: string) {
+      database.exec('BEGIN')
+      const model = sumsIn(database, wal)
+      database.exec(end)
+      return model
+    }
+    await append()
+    await walError(migrate('ROLLBACK').catchUp(), 'WAL_MISMATCH')
+    expect(await migrate('COMMIT').current()).toBe(1)
+  })
+
+  it.each([true, false])("says how to restore another consumer's checkpoint (after catchUp(): %s)", async catchesUp => {
+    const { wal, open, append, warnings } = await setUp()
+    await Promise.all([append(), append(), append()])
+    const mailer = wal.consumer('sums')
+    mailer.seek(2)
+    await mailer.close()
+
+    // The second start is an ordinary restart.
+    for (const model of [sumsIn(open(), wal), sumsIn(open(), wal)]) {
+      if (catchesUp) await model.catchUp()
+      const stop = new AbortController()
+      const running = model.run({ signal: stop.signal })
+      await wal.waitForProcessed('sums', 3).then(() => stop.abort())
+      await running
+    }
+    expect(JSON.stringify(warnings()).match(/seek\(\d+\)/g)).toEqual(['seek(2)'])
   })
 
   it('starts beside a long query without a warning, and lets retention delete', async () => {
@@ -159,6 +243,24 @@ export function fileSuite(connect: (path: string) => Database): void {
   })
 
   describe('the -wal file', () => {
+    it.each(['BEGIN IMMEDIATE', LONG_QUERY])('is emptied by compact() after "%s", while appends go on', async lock => {
+      const { wal, open, append } = await setUp()
+      const [database, other] = [open(), open()]
+      database.exec('PRAGMA busy_timeout = 20000')
+      const model = sumsIn(database, wal)
+      other.exec(lock)
+      const compacting = model.compact()
+      await turns(10)
+      // If this were applied meanwhile, overlapping queries could keep the file in use for ever.
+      const catchingUp = append().then(model.catchUp)
+      await wal.sync().then(() => turns(10))
+      expect([model.stored(), ask(database, 'PRAGMA busy_timeout')]).toEqual([0, 20_000])
+
+      other.exec('COMMIT')
+      await Promise.all([compacting, catchingUp])
+      expect(model.stored()).toBe(1)
+    })
+
     it('is reported while a query makes it grow, and emptied afterwards although the log is quiet', async () => {
       const { wal, path, open, append, warnings, walBytes, eventually } = await setUp()
       const report = open()

@@ -60,7 +60,6 @@ export function namesSuite(connect: (path: string) => Database): void {
   it.each([
     ['is added', '', ['a', 'b']],
     ['replaces another', '', ['b']],
-    ['replaces one that was dropped', 'DROP TABLE a', ['b']],
     ['has initial rows, and replaces another', 'CREATE TABLE b AS SELECT 1 AS n', ['b']],
   ])('advises a rebuild, and no SQL, for a table that %s', async (_, migration, tables) => {
     const { database, build, refusal } = await setUp()
@@ -74,6 +73,7 @@ export function namesSuite(connect: (path: string) => Database): void {
 
   it.each([
     ['removed', '', ['a']],
+    ['dropped', 'DROP TABLE b', ['a']],
     ['renamed', `ALTER TABLE b RENAME TO [it's "b"]`, ['a', `it's "b"`]],
   ])('continues after the SQL that it prints for a %s table', async (_, migration, tables) => {
     const { wal, database, build, refusal } = await setUp()
@@ -82,6 +82,24 @@ export function namesSuite(connect: (path: string) => Database): void {
     database.exec(`${migration};`)
     database.exec(SQL.exec(await refusal('one', tables))![1]!)
     expect([await build('one', tables), await build('other', ['c'])]).toEqual([tables.map(() => 4), [4]])
+  })
+
+  it('gives both ways on for an empty table, which may be new or renamed', async () => {
+    const { database, build, refusal } = await setUp()
+    await build('one', ['a'], { apply() {} })
+    database.exec('ALTER TABLE a RENAME TO b')
+    const message = await refusal('one', ['b'])
+    expect(message).toMatch(/Rebuild it under a new name.*Only if .* ALTER TABLE/)
+    database.exec(SQL.exec(message)![1]!)
+    expect(await build('one', ['b'])).toEqual([0])
+  })
+
+  it('names the read model that does not fit the log', async () => {
+    const { wal, build } = await setUp()
+    await build('one', ['a'])
+    await wal.truncateAfter(2).then(() => wal.truncateBefore(2))
+    await expect(build('one', ['a'])).rejects.toThrow("'one' includes entries")
+    await expect(build('two', ['b'])).rejects.toThrow(/'two' needs entry 1.*#adopting-a-filled-table.*from: 'start'/)
   })
 
   it.each(['DELETE FROM', 'DROP TABLE'])('counts nothing twice after %s walrus_position', async statement => {

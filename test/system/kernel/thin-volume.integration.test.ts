@@ -70,7 +70,7 @@ describe.runIf(IS_SOAK)('a thin volume that runs full', { timeout: 180_000 }, ()
     expect((await reopened.replay().toArray()).length).toBeGreaterThanOrEqual(acknowledged)
   })
 
-  it('keeps each entry in the log or in the read model whose sync has failed', async () => {
+  it.each([false, true])('loses no entry of a read model whose sync has failed (beside a query: %s)', async queries => {
     const { pool, volume } = createVolume()
     const retention = { holdForConsumers: ['view'], deleteConsumed: true }
     const wal = await open(tempDirectory('log'), { segmentMaxBytes: 16_384, retention })
@@ -82,10 +82,17 @@ describe.runIf(IS_SOAK)('a thin volume that runs full', { timeout: 180_000 }, ()
     await appendHundred()
     await vi.waitUntil(() => wal.firstIndex > 80, PATIENCE)
 
+    const report = new DatabaseSync(`${volume.path}/view.db`)
+    if (queries) report.exec('BEGIN; SELECT * FROM lines')
+    const reports = (text: string) => vi.waitUntil(() => health(wal).reasons.join().includes(text), PATIENCE)
     volume.trim()
     const free = pool.fill()
     await appendHundred()
-    await vi.waitUntil(() => health(wal).reasons.join().includes('I/O error'), PATIENCE)
+    // Beside the query, SQLite copies some pages to the main file without a sync. The next failure drops them.
+    if (queries) await reports('earlier sync has failed')
+    report.close()
+    await reports('I/O error')
+    if (queries) await pause(7000) // The first retry can already fail at the -wal file.
     free()
     await appendHundred()
     await vi.waitUntil(() => wal.firstIndex > 280, PATIENCE)
