@@ -93,7 +93,7 @@ it('ends an unanswered prefetch when the log closes, so that its timer does not 
 })
 
 it.each([{}, { from: { timestamp: 1 } }, { key: 'k' }])(
-  'close() ends a tail normally and fails a replay while they wait for the server (%j)',
+  'close() fails a tail and a replay while they wait for a committed entry (%j)',
   async options => {
     const name = uniqueName()
     await (await openWriter(nats.nc, name)).append('a', { key: 'k' })
@@ -104,11 +104,11 @@ it.each([{}, { from: { timestamp: 1 } }, { key: 'k' }])(
     )
     const follower = await openFollower(connection, name)
     const results = Promise.all([
-      follower.tail(options).next(),
+      walError(follower.tail(options).next(), 'WAL_CLOSED'),
       walError(follower.replay(options).next(), 'WAL_CLOSED'),
     ])
     await eventually(() => gate.waiting)
     await follower.close()
-    expect((await results)[0].done).toBe(true)
+    await results
   },
 )

@@ -3,6 +3,7 @@ import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { onTestFinished } from 'vitest'
+import { withoutChanceWarnings } from '../helpers/printed.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 
 /** A directory inside the repository, so that its programs can import 'walrus-wal' and the development dependencies. */
@@ -26,7 +27,7 @@ export function startProgram(cwd: string, ...args: string[]) {
 
   const program = { child, ended, kill, stdout: '', stderr: '' }
   child.stdout.on('data', chunk => (program.stdout += chunk))
-  child.stderr.on('data', chunk => (program.stderr += chunk))
+  child.stderr.on('data', chunk => (program.stderr = withoutChanceWarnings(program.stderr + chunk)))
   // A killed program does not read the rest of its input.
   child.stdin.on('error', () => {})
   return program
