@@ -162,7 +162,8 @@ export interface WalReader<out T> extends ReadableWal<T>, EventEmitter<WalEvents
   /** Synchronous `get()`. Blocks the event loop if the entry is not cached. */
   getSync(index: number): Entry<T>
   /**
-   * Deletes a consumer's checkpoint and releases its retention hold.
+   * Deletes a consumer's checkpoint and releases its retention hold. If the name is in `retention.holdForConsumers`, it
+   * then holds every entry, so remove it from that list first.
    * @throws `WAL_CONSUMER_ACTIVE` while it has an active reader, `WAL_IO`, `WAL_CLOSED`.
    */
   deleteConsumer(name: string): Promise<void>
