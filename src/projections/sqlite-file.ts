@@ -1,5 +1,7 @@
 import { reasonOf, WalError } from '../core/errors.js'
 import { invalidOption } from '../core/validate.js'
+import { rewriteInPlace } from '../file-system/node/rewrite-in-place.js'
+import { platformRules } from '../file-system/platform.js'
 import { builtin } from '../util/builtins.js'
 import { systemClock } from '../util/clock.js'
 import { nextTurn, sleep, TIME_SLICE_MS } from '../util/timers.js'
@@ -18,7 +20,6 @@ const MAX_LOCK_POLL_MS = 100
 const USUAL_WAL_BYTES = 5 << 20
 const LARGE_WAL_BYTES = 32 << 20
 const WAL_HEADER_BYTES = 32
-const REWRITE_STEP_BYTES = 8 << 20
 
 /** A row of `walrus_position` that tells other processes of a failed sync. No read model's name starts with a dot. */
 const FAILED_SYNC = "'.failed-sync'"
@@ -197,7 +198,7 @@ export class SqliteFile {
    */
   #rewriteMainFile(): void {
     const walBytes = this.#walBytes
-    if (walBytes === undefined || process.platform !== 'linux') return
+    if (walBytes === undefined || !platformRules().hasDescriptorPaths) return
     // This message makes whenUnlocked() try again.
     if (walBytes > WAL_HEADER_BYTES) throw new Error('database is locked by the commits of another connection')
     rewriteInPlace(this.#path)
@@ -297,39 +298,6 @@ export class SqliteFile {
     const message = `Nothing is applied while ${this.#path}-wal is larger than the free space on its disk. End the long query or transaction that keeps SQLite from emptying it, or free some space. Do not delete that file, which has committed rows.`
     throw new WalError('WAL_NO_SPACE', message)
   }
-}
-
-/** Writes each byte to where it already is, so neither a crash nor a reader can see a change. */
-function rewriteInPlace(path: string): void {
-  const fs = builtin('fs')
-  const fd = descriptorOf(path)
-  const buffer = Buffer.allocUnsafe(REWRITE_STEP_BYTES)
-  for (let offset = 0; ; ) {
-    const length = fs.readSync(fd, buffer, 0, buffer.length, offset)
-    if (length === 0) return
-    offset += fs.writeSync(fd, buffer, 0, length, offset)
-    // At each step, so that an attempt on a disk that still fails ends early.
-    fs.fsyncSync(fd)
-  }
-}
-
-/**
- * Finds SQLite's descriptor of a file, which it does not close while it has a lock. One of our own could never be closed,
- * because that would release SQLite's locks: https://sqlite.org/howtocorrupt.html, section 2.2.
- */
-function descriptorOf(path: string): number {
-  const fs = builtin('fs')
-  const file = fs.statSync(path, { bigint: true })
-  for (const name of fs.readdirSync('/proc/self/fd')) {
-    try {
-      const { dev, ino } = fs.fstatSync(Number(name), { bigint: true })
-      if (dev !== file.dev || ino !== file.ino) continue
-      if (fs.lstatSync(`/proc/self/fd/${name}`).mode & fs.constants.S_IWUSR) return Number(name)
-    } catch {
-      // It was closed after the listing.
-    }
-  }
-  throw new Error(`an earlier sync has failed, and ${path} cannot be written again, because it is not open for writing`)
 }
 
 /** Infinity if the file system does not tell. */
