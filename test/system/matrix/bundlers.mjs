@@ -1,22 +1,19 @@
 // Bundles smoke.mjs with each bundler and runs the result in another directory, without the flock command.
 import { chmodSync, cpSync, writeFileSync } from 'node:fs'
-import { Project, report, runIsolated, smokeFailure } from './lib.mjs'
+import { isSelected, Project, report, runIsolated, smokeFailure } from './lib.mjs'
 
-const packages = [
-  'rxjs@7.8.2',
-  'esbuild@0.28.2',
-  'rollup@4',
-  '@rollup/plugin-commonjs@29',
-  '@rollup/plugin-node-resolve@16',
-  'rolldown@1.2.19',
-  'webpack@5',
-  'webpack-cli@6',
-  'vite@8',
-  '@vercel/ncc@0.38',
-  'bun@1',
-  'postject@1.0.0-alpha.6',
-]
-const project = new Project(packages, { scripts: ['esbuild', 'bun'] })
+/** By the case that needs them. Installing takes longer than bundling, so only selected cases get theirs. */
+const PACKAGES = {
+  rollup: ['rollup@4', '@rollup/plugin-commonjs@29', '@rollup/plugin-node-resolve@16'],
+  rolldown: ['rolldown@1.2.19'],
+  webpack: ['webpack@5', 'webpack-cli@6'],
+  'vite SSR': ['vite@8'],
+  ncc: ['@vercel/ncc@0.38'],
+  'single executable application': ['postject@1.0.0-alpha.6'],
+  'bun build --compile': ['bun@1'],
+}
+const packages = Object.entries(PACKAGES).flatMap(([name, needed]) => (isSelected(name) ? needed : []))
+const project = new Project(['rxjs@7.8.2', 'esbuild@0.28.2', ...packages], { scripts: ['esbuild', 'bun'] })
 project.copy('smoke.mjs')
 const node = process.execPath
 const outputPath = name => project.path('out', name)

@@ -120,13 +120,15 @@ export function run(options, command, ...args) {
   return { status: error ? -1 : status, output: `${stdout ?? ''}${stderr ?? ''}${error ? String(error) : ''}`.trim() }
 }
 
-/**
- * Runs cases in order, prints the results and sets the exit code. A case fails by throwing or by returning a message.
- * Command-line arguments filter cases by name.
- */
-export async function report(title, all) {
+/** Command-line arguments select cases by a part of their name. Without any, all cases run. */
+export function isSelected(name) {
   const words = process.argv.slice(2)
-  const cases = all.filter(([name]) => words.length === 0 || words.some(word => name.includes(word)))
+  return words.length === 0 || words.some(word => name.includes(word))
+}
+
+/** Runs the selected cases, prints the results and sets the exit code. A case fails by throwing or returning a message. */
+export async function report(title, all) {
+  const cases = all.filter(([name]) => isSelected(name))
   let failed = 0
   for (const [name, check] of cases) {
     const from = Date.now()

@@ -8,12 +8,12 @@ const compilers = requested.length > 0 ? requested : VERSIONS
 const isOld = version => Number(version) < 5.9
 const install = (nodeTypes, versions) =>
   new Project(['rxjs@7.8.2', `@types/node@${nodeTypes}`, ...versions.map(v => `ts-${v}@npm:typescript@${v}`)])
-const old = install('20.19', compilers.filter(isOld))
+const old = compilers.some(isOld) ? install('20.19', compilers.filter(isOld)) : undefined
 const current = install(
   '26',
   compilers.filter(version => !isOld(version)),
 )
-for (const project of [old, current]) {
+for (const project of old ? [old, current] : [current]) {
   project.copy('use.ts', 'use-rxjs.ts')
   project.write(
     'use.cts',
@@ -87,5 +87,5 @@ await report(
   'types without rxjs',
   modes.slice(1).map(mode => [`7.0, ${mode.name}`, () => compiled(compile('7.0', mode, ['use.ts']))]),
 )
-old.remove()
+old?.remove()
 current.remove()
