@@ -13,6 +13,7 @@ import { withAccessOf } from '../file-system/file-mode.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { removeFile, removeIfExists } from '../file-system/remove-file.js'
+import { syncDirectory } from '../file-system/sync-directory.js'
 import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../file-system/types.js'
 import { buildChain } from '../segments/catalog/chain.js'
@@ -142,7 +143,7 @@ async function trimBy(
   if (file === undefined || (firstIndex === chain.firstIndex && obsolete.length === 0)) return report
   const reserve = new Reserve({ fs, directory, bytes: 0, logger: defaultLogger })
   // The name of the newest segment and the checkpoints may exist only in the page cache, if their writer has crashed.
-  await fs.syncDirectory(directory)
+  await syncDirectory(fs, directory)
   for (const { name } of holds) {
     const store = () => storeAgain(fs, `${directory}/${CONSUMERS_NAME}/${name}`)
     await reserve.use(store, error => (error as WalError).code === 'WAL_NO_SPACE')
@@ -152,7 +153,7 @@ async function trimBy(
     await reserve.use(() => removeIfExists(fs, path))
     for (const cache of cacheNames(path)) await reserve.use(() => removeFile(fs, cache))
   }
-  await fs.syncDirectory(directory)
+  await syncDirectory(fs, directory)
   return report
 }
 

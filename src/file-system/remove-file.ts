@@ -1,4 +1,4 @@
-import { isMissing, isOutOfDescriptors } from './errno.js'
+import { isMissing } from './errno.js'
 import type { FileSystem } from './types.js'
 
 /** Unlinks `path`. Resolves to false if it did not exist. */
@@ -18,15 +18,4 @@ export async function removeIfExists(fs: FileSystem, path: string): Promise<bool
  */
 export async function removeFile(fs: FileSystem, path: string): Promise<boolean> {
   return (await fs.stat(path))?.kind === 'file' && removeIfExists(fs, path)
-}
-
-/** Resolves to false if no descriptor was free. Unlike a failed fsync, that loses nothing, and a later sync catches up. */
-export async function trySyncDirectory(fs: FileSystem, directory: string): Promise<boolean> {
-  try {
-    await fs.syncDirectory(directory)
-    return true
-  } catch (error) {
-    if (isOutOfDescriptors(error)) return false
-    throw error
-  }
 }

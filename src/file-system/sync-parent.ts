@@ -1,4 +1,5 @@
 import { dirname } from 'node:path'
+import { prepareDirectorySync, syncDirectory } from './sync-directory.js'
 import type { FileSystem } from './types.js'
 
 /**
@@ -8,7 +9,7 @@ import type { FileSystem } from './types.js'
 export async function syncParentDirectory(fs: FileSystem, directory: string): Promise<void> {
   const parent = dirname(directory)
   try {
-    await fs.syncDirectory(parent)
+    await syncDirectory(fs, parent)
   } catch (error) {
     const [inner, outer] = (await fs.identify?.([directory, parent])) ?? []
     if (inner === undefined || outer === undefined || inner.device === outer.device) throw error
@@ -42,12 +43,13 @@ export async function makeDirectory(fs: FileSystem, path: string): Promise<void>
   if ((await fs.stat(path)) !== undefined) return syncParentDirectory(fs, path).catch(ignoreCannotSync)
 
   await makeDirectory(fs, parent)
+  const syncName = prepareDirectorySync(fs, parent)
   await fs.createDirectory(path).catch(error => {
     // Another consumer or process may have created it concurrently.
     if (error.code !== 'EEXIST') throw error
   })
   try {
-    await fs.syncDirectory(parent)
+    await syncName()
   } catch (error) {
     // A second fsync would prove nothing, so let the next call create it again. This removes only an empty directory.
     await fs.removeDirectory?.(path).catch(() => undefined)

@@ -5,6 +5,7 @@ import { ignoreMissing, isMissing, isNoSpace } from '../file-system/errno.js'
 import { nodeFileSystem as fs } from '../file-system/node.js'
 import { removeIfExists } from '../file-system/remove-file.js'
 import { renameNoReplace } from '../file-system/rename-no-replace.js'
+import { syncDirectory } from '../file-system/sync-directory.js'
 import { ignoreCannotSync, syncParentDirectory } from '../file-system/sync-parent.js'
 import { readFully, writeAndClose } from '../file-system/transfer.js'
 import type { ArchiveStore, StoreCallOptions, StoredObject, StoreGetOptions } from './store.js'
@@ -45,7 +46,7 @@ class DirectoryStore implements ArchiveStore {
       await this.#makeDirectory(dirname(path))
       if ((await fs.stat(path)) !== undefined) {
         // The caller may be retrying its own request, which failed before the name was durable.
-        await fs.syncDirectory(dirname(path))
+        await syncDirectory(fs, dirname(path))
         return 'exists'
       }
 
@@ -57,11 +58,11 @@ class DirectoryStore implements ArchiveStore {
       } catch (error) {
         await fs.unlink(temporary).catch(() => undefined) // Must not mask the original error.
         if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error
-        await fs.syncDirectory(dirname(path))
+        await syncDirectory(fs, dirname(path))
         return 'exists'
       }
 
-      await fs.syncDirectory(dirname(path))
+      await syncDirectory(fs, dirname(path))
       return 'created'
     })
   }
@@ -102,7 +103,7 @@ class DirectoryStore implements ArchiveStore {
       const folder = folderOf(prefix)
       const names = (await fs.list(this.#path(folder)).catch(ignoreMissing)) ?? (await this.#assertMounted()) ?? []
       // Retention and pruning delete on the word of a listing, and a killed process may not have synced its last name.
-      if (names.length > 0) await fs.syncDirectory(this.#path(folder)).catch(ignoreCannotSync)
+      if (names.length > 0) await syncDirectory(fs, this.#path(folder)).catch(ignoreCannotSync)
       this.#temporaryFiles.set(
         folder,
         names.filter(name => TEMPORARY.test(name)),

@@ -4,6 +4,7 @@ import { WalError } from '../../core/errors.js'
 import { ignoreMissing, isNoSpaceToWrite } from '../../file-system/errno.js'
 import { ioError, withIoErrors } from '../../file-system/io-error.js'
 import { renameFile } from '../../file-system/rename.js'
+import { prepareDirectorySync, syncDirectory } from '../../file-system/sync-directory.js'
 import { makeDirectory } from '../../file-system/sync-parent.js'
 import {
   isHardLinked,
@@ -142,12 +143,13 @@ export class CheckpointFile {
   async remove(): Promise<void> {
     await this.close()
     await withIoErrors('removing the checkpoint', this.path, async () => {
+      const syncName = prepareDirectorySync(this.#fs, dirname(this.path))
       if ((await this.#fs.stat(this.path)) !== undefined) {
         await this.#assertOwnership()
         await this.#fs.unlink(this.path)
       }
       // An earlier attempt may have unlinked the file without a sync.
-      await this.#fs.syncDirectory(dirname(this.path)).catch(ignoreMissing)
+      await syncName().catch(ignoreMissing)
     })
     this.#mustReplace = false
   }
@@ -199,7 +201,7 @@ export class CheckpointFile {
       return true
     } catch (error) {
       if (!isNoSpaceToWrite(error)) throw error
-      await this.#fs.syncDirectory(dirname(this.path))
+      await syncDirectory(this.#fs, dirname(this.path))
       this.#file = await this.#open()
       return false
     }
@@ -235,8 +237,9 @@ export class CheckpointFile {
     if (await fs.stat(this.path)) await this.#assertOwnership()
     const created = await TwoSlotFile.prepare(fs, temporary, MAGIC, payload)
     await created.close()
+    const syncName = prepareDirectorySync(fs, directory)
     await renameFile(fs, created.path, this.path)
-    await fs.syncDirectory(directory)
+    await syncName()
     this.#hasPublished = true
     return this.#open()
   }

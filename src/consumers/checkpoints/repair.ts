@@ -3,6 +3,7 @@ import type { WalError } from '../../core/errors.js'
 import { divergedError, lossAt, positionAt } from '../../core/position.js'
 import { isShipperName } from '../../core/shipper-name.js'
 import type { RepairedConsumer } from '../../core/types/reports.js'
+import { syncDirectory } from '../../file-system/sync-directory.js'
 import { makeDirectory } from '../../file-system/sync-parent.js'
 import { readFile, writeAndClose } from '../../file-system/transfer.js'
 import type { FileSystem } from '../../file-system/types.js'
@@ -81,5 +82,5 @@ export async function storeCheckpoints(
     await file.store(report.error === undefined ? positionAt(position.index, target.epochs) : position)
     await file.close()
   }
-  if (plan.length > 0) await fs.syncDirectory(target.directory)
+  if (plan.length > 0) await syncDirectory(fs, target.directory)
 }

@@ -1,5 +1,6 @@
 import type { Logger } from '../../core/types/opening.js'
 import { removeIfExists } from '../../file-system/remove-file.js'
+import { syncDirectory } from '../../file-system/sync-directory.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { type Catalog, cacheNames, segmentNameForIndex } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
@@ -50,6 +51,6 @@ export async function removeFiles(
     removed.push(path)
   }
 
-  if (removed.length > 0) await fs.syncDirectory(directory)
+  if (removed.length > 0) await syncDirectory(fs, directory)
   return removed
 }

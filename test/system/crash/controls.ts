@@ -65,7 +65,7 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'the removal of stored states is not synced',
     edits: [
-      { file: 'src/file-log/state-files.js', from: 'await this.#host.fs.syncDirectory(this.#directory);', to: '' },
+      { file: 'src/file-log/state-files.js', from: 'await syncDirectory(this.#host.fs, this.#directory);', to: '' },
     ],
     args: crash('--workload', 'states', '--policy', 'always'),
   },

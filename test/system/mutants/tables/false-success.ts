@@ -96,6 +96,13 @@ export const FALSE_SUCCESS: readonly Mutant[] = [
     tests: 'renamed into place',
   },
   {
+    name: "a directory fsync is trusted although another caller's has failed",
+    file: 'src/file-system/sync-directory.ts',
+    from: 'failure !== earlierFailure',
+    to: 'false',
+    suites: ['test/file-system/sync-directory.test.ts'],
+  },
+  {
     name: 'prune() trusts a snapshot that it has only read',
     file: 'src/snapshots/store.ts',
     from: 'await this.#makeDurable(oldestKept)',

@@ -95,7 +95,7 @@ export const SEGMENTS: readonly Mutant[] = [
   {
     name: 'the directory is not synced after a rename',
     file: 'src/segments/writing/publish.ts',
-    from: '  await outlastShortage(() => fs.syncDirectory(directory))\n',
+    from: '  await outlastShortage(syncName)\n',
     to: '',
     suites: ['test/file-log/backup.integration.test.ts', 'test/file-log/follower/crash.integration.test.ts'],
   },
