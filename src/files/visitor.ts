@@ -44,7 +44,7 @@ export class Visitor {
   }
 
   async visit(file: TrackedFile, cause: Cause): Promise<Outcome> {
-    const { options, signal } = this.#context
+    const { signal } = this.#context
     const inventory = this.#inventory
     const snapshot = () => ({ name: file.name, stats: file.stats, isSettled: inventory.isSettled(file) })
     // A preview during this visit may sample more than the visit sees.
@@ -73,7 +73,7 @@ export class Visitor {
 
     // A rotation renames many old files, which must not use up the descriptors.
     const isOld = !wasHeld && doubt === undefined && file.position?.isRotated && file.storedBytes === storedBefore
-    if (options.once || found.isSettled || isOld || file.name.endsWith('.gz')) await this.#held.close(file)
+    if (found.isSettled || isOld || file.name.endsWith('.gz')) await this.#held.close(file)
     return 'done'
   }
 

@@ -181,6 +181,23 @@ describe('the last record of a busy file', () => {
     expect(await stored()).toEqual([...ids, 100].map(record))
   })
 
+  it('is stored whole if it is completed and the file is moved away during a call with once', async () => {
+    const { path, run, stored, warnings } = await setUp()
+    fs.writeFileSync(path('a.log'), `${records(1)}R2 failed\n`)
+    function parse(data: string) {
+      if (data === record(1)) {
+        fs.appendFileSync(path('a.log'), '  at 2\n')
+        fs.renameSync(path('a.log'), path('../old'))
+      }
+      return { data }
+    }
+    await run({ ...BUSY, parse })
+    rotations.compress(path('../old'), path('a.log.1'))
+    await run(RECORDS)
+    expect(await stored()).toEqual([1, 2].map(record))
+    expect(warnings()).toEqual([])
+  })
+
   it('waits again if the file grows after it has departed', async () => {
     const { wal, path, follow, stored, scanned } = await setUp()
     fs.writeFileSync(path('a.log'), records(1))
