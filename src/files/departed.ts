@@ -105,9 +105,10 @@ export class DepartedReader {
    */
   async #isOutranked(file: TrackedFile, position: Known): Promise<boolean> {
     const inventory = this.#inventory
-    // A copy of the sampled bytes may already have a position of its own.
+    // A copy of bytes that no position of this file covers may already have a position of its own.
+    const mayHaveStoredCopy = isUnstored(file) || file.sample !== undefined
     const mayContinue = (other: TrackedFile) =>
-      isUnstored(other) ? inventory.isDue(other) : file.sample !== undefined && !isOlder(other.stats, file.stats)
+      isUnstored(other) ? inventory.isDue(other) : mayHaveStoredCopy && !isOlder(other.stats, file.stats)
     for (const other of inventory.files.filter(mayContinue)) {
       const outranks = await OpenFile.use(other.path, this.#context.signal, async open => {
         if (!inventory.isInodeOf(other, open.stats)) throw new FileChanged()

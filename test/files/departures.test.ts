@@ -1,6 +1,7 @@
 // Files that leave the folder: what is still read of them, and when that is a warning.
 import * as fs from 'node:fs'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { DepartedReader } from '../../src/files/departed.js'
 import { Inventory } from '../../src/files/inventory.js'
 import { eventually, lines, NEVER_SETTLES, rotations, setUp } from './rig.js'
 
@@ -55,6 +56,30 @@ describe('a busy file', () => {
     await scanned()
     await wal.sync()
     expect(await stored()).toEqual(['a'])
+  })
+
+  it('is not stored again if it was last listed empty, and its compressed copy is read first', async () => {
+    const { wal, path, follow, scanned, stored, warnings } = await setUp()
+    fs.writeFileSync(path('a.log'), '')
+    const stop = follow(NEVER_SETTLES)
+    await scanned()
+
+    // The folder is also listed while departed files are read. One that departs then waits for the next scan.
+    const listings = vi.spyOn(Inventory.prototype, 'update')
+    onTestFinished(() => void vi.restoreAllMocks())
+    vi.spyOn(DepartedReader.prototype, 'readAll').mockImplementationOnce(async () => {
+      fs.appendFileSync(path('a.log'), 'a\nb\n')
+      rotations.compress(path('a.log'), path('a.log.1'))
+      listings.mockClear()
+      await eventually(() => expect(listings).toHaveBeenCalled())
+      return true
+    })
+    await wal.waitForCommit(2)
+    await scanned()
+    await stop()
+    await wal.sync()
+    expect(await stored()).toEqual(['a', 'b'])
+    expect(warnings()).toEqual([])
   })
 
   it('yields to a listed file that continues it, and its abandoned bytes are reported', async () => {
