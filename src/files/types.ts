@@ -39,7 +39,10 @@ export interface FollowFilesOptions<In = unknown> {
   recordStart?: RegExp | undefined
   /** With `'keep'`, a last line without a newline is stored once its file has settled. Default: `'wait'`. */
   unterminated?: 'wait' | 'keep' | undefined
-  /** With `'store'`, a file that looks like an edited one is stored from its start. Default: `'refuse'`. */
+  /**
+   * With `'store'`, a file that looks like an edited one is stored from its start. That repeats lines if it really was
+   * edited, or if it is a small copy from `copytruncate` that lacks the last stored lines. Default: `'refuse'`.
+   */
   edited?: 'refuse' | 'store' | undefined
   /**
    * The milliseconds for which a file must be unchanged to count as settled, or in doubt to be refused. A call with `once`

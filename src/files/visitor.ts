@@ -5,7 +5,7 @@ import type { Context } from './context.js'
 import { type Doubt, noRoom, openRecord, unreadable, unterminated } from './doubts.js'
 import { continues, type Fingerprint, headOf, marksOf, type Progress } from './fingerprint.js'
 import type { HeldFiles } from './held.js'
-import { continuesOwn, identify, type Subject } from './identity.js'
+import { continuesOwn, identify, isRotatedCopy, type Subject } from './identity.js'
 import { hasChanged, type Inventory, isUnchanged, isUnstored, type TrackedFile } from './inventory.js'
 import type { Losses } from './losses.js'
 import { placeOf } from './names.js'
@@ -180,14 +180,17 @@ export class Visitor {
 
   /** Returns undefined for a new file. */
   async identify(subject: Subject): Promise<Position | Doubt | undefined> {
-    const { options, positions, signal } = this.#context
+    const { options, positions, signal, notify } = this.#context
     const verdict = await identify(subject, positions.all, signal)
     if (verdict.kind === 'continues') return verdict.position
 
     let replaced = verdict.kind === 'new' ? verdict.replaces : undefined
     if (verdict.kind === 'doubt') {
       if (verdict.doubt.reason !== 'edited' || options.edited !== 'store') return verdict.doubt
-      replaced = verdict.doubt.position
+      replaced = verdict.doubt.position!
+      // A short copy from copytruncate looks like a new file with a long banner, and skipping that would lose lines.
+      if (positions.hasRoom && subject.content.size < replaced.offset && isRotatedCopy(subject, replaced))
+        notify('warn', { path: subject.path }, 'a rotated file may repeat stored lines')
     }
     if (replaced !== undefined && positions.hasRoom) this.#losses.noteReplaced(replaced, subject.path)
     return undefined

@@ -34,6 +34,17 @@ describe('which file is which', () => {
     expect(await run({ edited: 'store' })).toMatchObject({ entries: 25, unread: [] })
   })
 
+  it("warns if edited: 'store' stores what may be a short copy from copytruncate", async () => {
+    const { path, run, logged } = await setUp()
+    fs.writeFileSync(path('a.log'), lines('a', 101))
+    await run()
+    fs.writeFileSync(path('a.log.1'), lines('a', 100))
+    fs.truncateSync(path('a.log'))
+    expect(await run({ edited: 'store' })).toMatchObject({ entries: 100, unread: [] })
+    const message = 'a rotated file may repeat stored lines'
+    expect(logged).toContainEqual(expect.objectContaining({ level: 'warn', message, path: path('a.log.1') }))
+  })
+
   it('fails health() while two large files are equal, and stores the copy once it differs', async () => {
     const { wal, path, run } = await setUp()
     for (const name of ['a.log', 'b.log']) fs.writeFileSync(path(name), lines('a', 2000))
