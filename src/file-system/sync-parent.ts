@@ -1,4 +1,6 @@
 import { dirname } from 'node:path'
+import { withoutOverrides } from '../util/overrides.js'
+import { succeeds } from '../util/promises.js'
 import { prepareDirectorySync, syncDirectory } from './sync-directory.js'
 import type { FileSystem } from './types.js'
 
@@ -33,11 +35,26 @@ export function ignoreCannotSync(error: unknown): void {
   if (!CANNOT_SYNC.has((error as NodeJS.ErrnoException).code)) throw error
 }
 
+/** The calls of `makeDirectory` that are in flight, by path. */
+const callsByFileSystem = /* @__PURE__ */ new WeakMap<FileSystem, Map<string, Promise<void>>>()
+
 /**
  * Like `mkdir -p`, but durable. Each directory is synced into its parent before the next one is created. So if an
  * earlier call was killed, only the deepest directory that exists can lack that sync, and this call repeats it.
  */
 export async function makeDirectory(fs: FileSystem, path: string): Promise<void> {
+  const key = withoutOverrides(fs)
+  const calls = callsByFileSystem.get(key) ?? new Map<string, Promise<void>>()
+  callsByFileSystem.set(key, calls)
+
+  // If another call's fsync fails, it must remove the directory before this one finds it and trusts a second fsync.
+  while (calls.has(path)) if (await succeeds(calls.get(path)!)) return
+  const call = createAndSync(fs, path).finally(() => calls.delete(path))
+  calls.set(path, call)
+  await call
+}
+
+async function createAndSync(fs: FileSystem, path: string): Promise<void> {
   const parent = dirname(path)
   if (parent === path) return
   if ((await fs.stat(path)) !== undefined) return syncParentDirectory(fs, path).catch(ignoreCannotSync)
@@ -45,7 +62,7 @@ export async function makeDirectory(fs: FileSystem, path: string): Promise<void>
   await makeDirectory(fs, parent)
   const syncName = prepareDirectorySync(fs, parent)
   await fs.createDirectory(path).catch(error => {
-    // Another consumer or process may have created it concurrently.
+    // Another process may have created it concurrently.
     if (error.code !== 'EEXIST') throw error
   })
   try {

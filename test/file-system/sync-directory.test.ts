@@ -3,15 +3,15 @@ import { describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
 import { directory, openLog } from '../helpers/open-log.js'
-import { turns } from '../helpers/waiting.js'
+import { turns, until } from '../helpers/waiting.js'
 
 const consumers = `${directory}/consumers`
 const isSyncOf = (path: string) => (operation: SimulatedOperation) =>
   operation.kind === 'syncDirectory' && operation.path === path
 
-async function setUp() {
+async function setUp(options = {}) {
   const fs = new SimulatedFileSystem()
-  const wal = await openLog(fs)
+  const wal = await openLog(fs, options)
   await wal.appendBatch(['a', 'b'], { key: 'k' })
 
   function checkpoint(name: string): Promise<void> {
@@ -101,5 +101,30 @@ it('rotates after a failure that preceded the new segment', async () => {
   await expect(checkpoint('other')).rejects.toMatchObject({ code: 'WAL_IO' })
   await wal.rotate()
   expect(wal.segments()).toHaveLength(2)
+  await wal.close()
+})
+
+it('keeps the checkpoint of a consumer that finds the folder while its creator fails to sync it', async () => {
+  const { fs, wal, checkpoint } = await setUp({ retention: { maxSegments: 2 } })
+  const sync = fs.syncDirectory.bind(fs)
+  let second: Promise<void> | undefined
+  fs.failNth(1, { filter: isSyncOf(directory) })
+  fs.syncDirectory = path =>
+    sync(path).catch(async error => {
+      second = checkpoint('second')
+      await turns(100)
+      throw error
+    })
+  await expect(checkpoint('first')).rejects.toMatchObject({ code: 'WAL_IO' })
+  await second
+  for (const data of ['c', 'd', 'e']) {
+    await wal.rotate()
+    await wal.append(data)
+  }
+  await until(() => wal.firstIndex === 3)
+
+  await using recovered = await openLog(fs.crashImage({ seed: 0 }))
+  expect(recovered.firstIndex).toBe(3)
+  expect(recovered.consumer('second').checkpointIndex).toBe(2)
   await wal.close()
 })
