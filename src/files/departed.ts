@@ -36,8 +36,12 @@ export class DepartedReader {
       for (const file of held.departed()) {
         // A listing can miss a file that is being renamed.
         if (listing.files.has(file.key)) await held.release(file)
-        else if (!(await held.borrow(file, open => this.#readOpen(file, open)).catch(unlessChanged)))
+        else if (!(await held.borrow(file, open => this.#readOpen(file, open)).catch(unlessChanged))) {
           await held.close(file)
+          // If it was truncated or overwritten before it left, only the sample has its last record.
+          const departure = [...departures].find(each => each.file === file && each.wasRemoved)
+          if (departure !== undefined) await this.#readSample(departure).catch(unlessChanged)
+        }
       }
       return true
     } catch (error) {

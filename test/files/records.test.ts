@@ -198,6 +198,25 @@ describe('the last record of a busy file', () => {
     expect(warnings()).toEqual([])
   })
 
+  it.each([
+    ['truncated', ''],
+    ['overwritten', 'x'.repeat(records(1, 2).length)],
+  ])('is stored as it was last read if the open file is %s and then deleted', async (_, content) => {
+    const { path, run, stored, warnings } = await setUp()
+    fs.writeFileSync(path('a.log'), records(1, 2))
+    fs.writeFileSync(path('b.log'), records(3, 4))
+    function parse(data: string) {
+      if (data === record(3)) {
+        fs.writeFileSync(path('a.log'), content)
+        fs.rmSync(path('a.log'))
+      }
+      return { data }
+    }
+    await run({ ...BUSY, parse })
+    expect(await stored()).toEqual([1, 3, 2].map(record))
+    expect(warnings()).toEqual([])
+  })
+
   it('waits again if the file grows after it has departed', async () => {
     const { wal, path, follow, stored, scanned } = await setUp()
     fs.writeFileSync(path('a.log'), records(1))
