@@ -65,8 +65,8 @@ const STEPS = {
   },
   matrix: () => rotate(MATRICES).map(name => `node test/system/matrix/${name}.mjs`),
   tests: () => rotate(soakTestFiles()).map(path => `WALRUS_SOAK=1 npx vitest run ${path}`),
-  // .ci/run covers the oldest and the newest version.
-  versions: () => ['node22', 'node24'].map(name => `node test/system/matrix/runtimes.mjs --suites ${name}`),
+  // .ci/run runs the whole unit tier only on the newest version.
+  versions: () => ['node20', 'node22', 'node24'].map(name => `node test/system/matrix/runtimes.mjs --suites ${name}`),
   macos: () => [
     'bash test/system/platforms/node.sh macos node_modules/vitest/vitest.mjs run --project integration test/shared',
   ],
