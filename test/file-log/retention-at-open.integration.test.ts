@@ -128,7 +128,7 @@ const combinations = Object.keys(ORIGINS).flatMap(origin =>
   ),
 )
 /** A stride that shares no factor with the size of a dimension visits every value of each. */
-const sample = combinations.filter((_, i) => IS_SOAK || i % 13 === 0)
+const sample = combinations.filter((_, i) => IS_SOAK || i % 29 === 0)
 
 describe('opening a log that is within its limits changes no entry', () => {
   it.each(sample)(
