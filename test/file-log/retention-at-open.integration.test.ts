@@ -127,8 +127,8 @@ const combinations = Object.keys(ORIGINS).flatMap(origin =>
     ),
   ),
 )
-/** A stride that shares no factor with the size of a dimension visits every value of each. */
-const sample = combinations.filter((_, i) => IS_SOAK || i % 29 === 0)
+/** This stride visits every value of each dimension. Not every prime does: 29 skips two of the limits. */
+const sample = combinations.filter((_, i) => IS_SOAK || i % 13 === 0)
 
 describe('opening a log that is within its limits changes no entry', () => {
   it.each(sample)(
