@@ -242,7 +242,9 @@ function neverStalls(service: Service, consumer: Consumer): void {
     tally(exception === undefined ? 'judged' : `excused by ${exception}`)
 
     const permitMs = Math.max(0, ...sink.faults.map(fault => (fault.kind === 'rate' ? fault.intervalMs : 0)))
-    const callMs = Math.max(0, ...calls.map(call => latencies.get(call)!))
+    // A slow call has still taken its time after it has failed.
+    const failedCalls = [...policy.failures.values()].filter(({ at }) => at > progressAt).map(({ call }) => call)
+    const callMs = Math.max(0, ...[...calls, ...failedCalls].map(call => latencies.get(call)!))
     // The `Retry-After` of one key's outage pauses all keys of a fixed URL.
     const pauses = consumer.pausesAsAWhole ? [...policy.failures.values()].map(({ retryAfterMs }) => retryAfterMs) : []
     const attemptMs = Math.max(policy.maxDelayMs, ...pauses) + (plan.options.lingerMs ?? 0) + permitMs + callMs
