@@ -1,6 +1,7 @@
 import { spawnSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
+import { SYNC_TIMEOUT } from '../helpers/process.js'
 import { fromRoot } from '../helpers/project.js'
 
 /** Path of the built CLI. */
@@ -28,6 +29,7 @@ export function walrusIn(directory: string): (args: string[], input?: string, en
       input,
       env: { ...process.env, ...env },
       encoding: 'utf8',
+      ...SYNC_TIMEOUT,
     })
     return { status, out: stdout, err: stderr }
   }

@@ -1,6 +1,7 @@
 import { execFileSync, spawnSync } from 'node:child_process'
 import { cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { SYNC_TIMEOUT } from './process.js'
 import { assertBuildIsFresh, fromRoot, projectRoot } from './project.js'
 import { tempDirectory } from './temp-directory.js'
 
@@ -30,7 +31,8 @@ export class Consumer {
 
   /** Runs Node.js in the project and returns its exit code and combined output. */
   node(...args: string[]): { status: number | null; output: string } {
-    const { status, stdout, stderr } = spawnSync(process.execPath, args, { cwd: this.directory, encoding: 'utf8' })
+    const options = { cwd: this.directory, encoding: 'utf8', ...SYNC_TIMEOUT } as const
+    const { status, stdout, stderr } = spawnSync(process.execPath, args, options)
     return { status, output: `${stdout}${stderr}`.trim() }
   }
 
@@ -39,13 +41,18 @@ export class Consumer {
   }
 
   #npm(...args: string[]): void {
-    execFileSync('npm', args, { cwd: this.directory, stdio: ['ignore', 'ignore', 'inherit'] })
+    execFileSync('npm', args, { cwd: this.directory, stdio: ['ignore', 'ignore', 'inherit'], ...SYNC_TIMEOUT })
   }
 }
 
 function pack(destination: string): string {
   const args = ['pack', '--silent', '--ignore-scripts', '--pack-destination', destination]
-  const name = execFileSync('npm', args, { cwd: projectRoot, encoding: 'utf8', stdio: ['ignore', 'pipe', 'inherit'] })
+  const name = execFileSync('npm', args, {
+    cwd: projectRoot,
+    encoding: 'utf8',
+    stdio: ['ignore', 'pipe', 'inherit'],
+    ...SYNC_TIMEOUT,
+  })
   return join(destination, name.trim())
 }
 
