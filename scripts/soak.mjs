@@ -70,7 +70,12 @@ const STEPS = {
   macos: () => [
     'bash test/system/platforms/node.sh macos node_modules/vitest/vitest.mjs run --project integration test/shared',
   ],
-  platforms: () => [runAs('arm64', 'tour.mjs'), runAs('armv7', 'tour.mjs'), runAs('s390x', 'big-endian.mjs')],
+  platforms: () => [
+    runAs('windows', 'tour.mjs'),
+    runAs('arm64', 'tour.mjs'),
+    runAs('armv7', 'tour.mjs'),
+    runAs('s390x', 'big-endian.mjs'),
+  ],
 }
 
 const names = positionals.length > 0 ? positionals : Object.keys(STEPS)
