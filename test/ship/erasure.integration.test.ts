@@ -114,7 +114,7 @@ describe('erasing one customer from a busy log', () => {
       external: /^[@\w]/,
     })
     await bundle.write({ file: PROGRAM, format: 'esm', codeSplitting: false }).finally(() => bundle.close())
-    const server = new S3Server('versitygw')
+    const server = new S3Server('minio')
     onTestFinished(() => server.stop())
     await server.start()
     const root = tempDirectory('erasure')

@@ -1,11 +1,14 @@
 import { once } from 'node:events'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { pruneArchive, type S3Options, s3, shipWal, verifyArchive } from '../../src/ship/index.js'
+import { IS_SOAK } from '../helpers/tier.js'
 import { type Fault, FaultProxy } from './fault-proxy.js'
 import { ArchiveFixture, expectSameLog, fill, shipEach } from './fixture.js'
 import { bucket, credentials, S3Server } from './s3-server.js'
 
-describe.each(['versitygw', 'minio'] as const)('an archive on %s', { timeout: 120_000 }, program => {
+const SERVERS = IS_SOAK ? (['minio', 'versitygw'] as const) : (['minio'] as const)
+
+describe.each(SERVERS)('an archive on %s', { timeout: 120_000 }, program => {
   const server = new S3Server(program)
   beforeAll(() => server.start(), 60_000)
   afterAll(() => server.stop())

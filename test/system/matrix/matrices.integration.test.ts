@@ -9,9 +9,7 @@ beforeAll(assertBuildIsFresh)
 // The words after a matrix select its cases. The soak step `matrix` runs every case of every matrix.
 it.each([
   ['bundlers', 'esbuild', 'webpack', 'bundle size'],
-  ['package-managers'],
-  ['runtimes', 'node20', 'nodelatest', 'bun', 'deno'],
-  ['types', '7.0'],
+  ['runtimes', 'node20', 'bun', 'deno'],
 ])(
   'the packed package passes the %s matrix',
   async (matrix, ...cases) => {
