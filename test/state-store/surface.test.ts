@@ -181,7 +181,7 @@ class Life {
         .catch(error => (fate === 'commit' ? ignoreFullLog(error) : undefined))
       this.#look()
       ok(version === undefined || includes(this.#shown, version), 'An acknowledged update is not shown')
-      if (n === UPDATES_PER_LIFE / 4) await this.#backUp().catch(ignoreFullLog)
+      if (n === UPDATES_PER_LIFE / 4) await this.#backUp()
     }
   }
 
@@ -196,9 +196,16 @@ class Life {
     }
   }
 
+  /** A full output refuses a backup. Without a retry, the scheduling would decide whether any backup is checked. */
   async #backUp(): Promise<void> {
     const [root, floor] = [`/backup-${this.#random.below(2 ** 30)}`, this.#shown]
-    await this.#store.backup(root)
+    try {
+      await this.#store.backup(root)
+    } catch (error) {
+      ignoreFullLog(error as WalError)
+      await nextTurn()
+      return this.#backUp()
+    }
     this.images.push({ disk: this.#start.disk.crashImage({ seed: 0 }), root, floor })
     this.#events.add('backup')
   }
