@@ -3,6 +3,7 @@ import { rmSync, statSync, symlinkSync } from 'node:fs'
 import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
+import { SYNC_TIMEOUT } from '../helpers/process.js'
 import { nodeFileSystem as fs } from '../../src/file-system/node.js'
 import {
   canLinkDirectories,
@@ -36,7 +37,7 @@ describe('nodeFileSystem', () => {
   afterEach(() => rmSync(directory, { recursive: true }))
 
   function run(command: string, ...args: string[]): void {
-    const { status, stderr } = spawnSync(command, args, { encoding: 'utf8' })
+    const { status, stderr } = spawnSync(command, args, { encoding: 'utf8', ...SYNC_TIMEOUT })
     expect(stderr).toBe('')
     expect(status).toBe(0)
   }
