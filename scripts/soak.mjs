@@ -67,9 +67,7 @@ const STEPS = {
   tests: () => rotate(soakTestFiles()).map(path => `WALRUS_SOAK=1 npx vitest run ${path}`),
   // .ci/run runs the whole unit tier only on the newest version.
   versions: () => ['node20', 'node22', 'node24'].map(name => `node test/system/matrix/runtimes.mjs --suites ${name}`),
-  macos: () => [
-    'bash test/system/platforms/node.sh macos node_modules/vitest/vitest.mjs run --project integration test/shared',
-  ],
+  macos: () => ['bash test/system/platforms/node.sh macos node_modules/vitest/vitest.mjs run test/shared'],
   platforms: () => [
     runAs('windows', 'tour.mjs'),
     runAs('arm64', 'tour.mjs'),

@@ -128,7 +128,7 @@ const combinations = Object.keys(ORIGINS).flatMap(origin =>
   ),
 )
 /** This stride visits every value of each dimension. Not every prime does: 29 skips two of the limits. */
-const sample = combinations.filter((_, i) => IS_SOAK || i % 13 === 0)
+const sample = combinations.filter((_, i) => IS_SOAK || i % 23 === 0)
 
 describe('opening a log that is within its limits changes no entry', () => {
   it.each(sample)(

@@ -3,7 +3,6 @@ import { rmSync, statSync, symlinkSync } from 'node:fs'
 import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
-import { SYNC_TIMEOUT } from '../helpers/process.js'
 import { nodeFileSystem as fs } from '../../src/file-system/node.js'
 import {
   canLinkDirectories,
@@ -14,6 +13,7 @@ import {
   linkDirectory,
   posixError,
 } from '../helpers/platform.js'
+import { SYNC_TIMEOUT } from '../helpers/process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { fileSystemConformance } from './conformance.js'
 

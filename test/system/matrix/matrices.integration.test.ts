@@ -9,7 +9,7 @@ beforeAll(assertBuildIsFresh)
 // The words after a matrix select its cases. The soak step `matrix` runs every case of every matrix.
 it.each([
   ['bundlers', 'esbuild', 'webpack', 'bundle size'],
-  ['runtimes', 'node20', 'bun', 'deno'],
+  ['runtimes', 'bun'],
 ])(
   'the packed package passes the %s matrix',
   async (matrix, ...cases) => {
