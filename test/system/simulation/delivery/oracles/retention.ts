@@ -164,7 +164,7 @@ function deletesWhatIsDue(service: Service): void {
   const rotationMs = maxSegments === undefined ? maxAgeMs / 8 : maxAgeMs
   // Each of these steps can begin a segment that counts as one with its predecessor.
   const splits = plan.steps.filter(step =>
-    ['restart', 'kill', 'powerLoss', 'compact', 'flipBit', 'restore'].includes(step.do),
+    ['restart', 'kill', 'powerLoss', 'compact', 'flipBit', 'restore', 'failSync'].includes(step.do),
   )
   const patienceMs =
     2 * SAMPLE_INTERVAL_MS + 2 * Math.max(0, ...consumers.map(one => one.plan.checkpointIntervalMs ?? 0))
