@@ -1,6 +1,7 @@
 import type { LogBackend } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
 import { internalsOf } from '../core/internals.js'
+import { isWorking } from '../core/status.js'
 import type { Wal } from '../core/types/log.js'
 import { waitForSettled } from '../streams/lifecycle.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
@@ -19,7 +20,7 @@ export class StoreLog {
   }
 
   get isOpen(): boolean {
-    return this.log.status === 'open' || this.log.status === 'paused'
+    return isWorking(this.log)
   }
 
   /** Set while the log is full. */
