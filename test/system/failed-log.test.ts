@@ -35,6 +35,16 @@ it('does the same for an error of onLost', async () => {
   await expect(running).rejects.toMatchObject({ code: 'WAL_FAILED' })
 })
 
+it.each([100, 1000])('fails a reverse replay of %i entries that were not synced', async count => {
+  const { wal, failLog } = await open()
+  await wal.appendBatch(Array(count).fill(0))
+  const cursor = wal.replay({ reverse: true })
+  await cursor.next()
+  await failLog()
+  await expect(cursor.toArray()).rejects.toMatchObject({ code: 'WAL_FAILED' })
+  expect(await wal.replay({ reverse: true }).toArray()).toHaveLength(2)
+})
+
 it('loads the durable state of an aggregate whose cached state has entries that were not synced', async () => {
   const { wal, failLog } = await open()
   const sums = aggregates(wal, { initial: () => 0, evolve: (sum, amount) => sum + amount })
