@@ -10,7 +10,10 @@ await inspectorPage(process.cwd())
 await build(bundles)
 cpSync('src/streams/load-readable-stream.cjs', 'dist/load-readable-stream.cjs')
 
-execFileSync(process.execPath, ['node_modules/typescript/bin/tsc', '-p', 'tsconfig.build.json'], { stdio: 'inherit' })
+execFileSync(process.execPath, ['node_modules/typescript/bin/tsc', '-p', 'tsconfig.build.json'], {
+  stdio: 'inherit',
+  timeout: 600_000,
+})
 await build(declarations)
 // TypeScript takes the module format of a declaration file from the nearest package.json.
 cpSync('dist/types', 'dist/types-cjs', { recursive: true })

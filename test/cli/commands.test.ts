@@ -1,10 +1,10 @@
-import { spawn, spawnSync } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { beforeAll, expect, it } from 'vitest'
 import { openLog } from '../helpers/open-log.js'
 import { IS_WINDOWS } from '../helpers/platform.js'
-import { SYNC_TIMEOUT } from '../helpers/process.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
+import { spawnSync } from '../helpers/sync-process.js'
 import { useWorkingDirectory, walrus } from './in-process.js'
 import { program, walrusIn } from './shell.js'
 
@@ -71,5 +71,5 @@ it('prints a completion script for fish', async () => {
 // Windows has no bash.
 it.skipIf(IS_WINDOWS)('prints a completion script that works in bash', async () => {
   const input = `${(await walrus('completion bash')).out} COMP_WORDS=(walrus-wal cat --si) COMP_CWORD=2; _walrus_wal; echo $COMPREPLY`
-  expect(spawnSync('bash', { input, encoding: 'utf8', ...SYNC_TIMEOUT }).stdout).toBe('--since\n')
+  expect(spawnSync('bash', { input, encoding: 'utf8' }).stdout).toBe('--since\n')
 })

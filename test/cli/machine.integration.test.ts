@@ -1,8 +1,8 @@
-import { execFileSync } from 'node:child_process'
 import { chownSync, readdirSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { requireRoot } from '../helpers/machine.js'
 import { openLog } from '../helpers/open-log.js'
+import { execFileSync } from '../helpers/sync-process.js'
 import { useWorkingDirectory, walrus } from './in-process.js'
 
 useWorkingDirectory()

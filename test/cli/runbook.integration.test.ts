@@ -1,8 +1,8 @@
-import { spawnSync } from 'node:child_process'
 import { mkdirSync, readFileSync, symlinkSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { requireRoot } from '../helpers/machine.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { spawnSync } from '../helpers/sync-process.js'
 import { useWorkingDirectory } from './in-process.js'
 import { installCommand } from './shell.js'
 

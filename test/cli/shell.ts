@@ -1,8 +1,7 @@
-import { spawnSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
-import { SYNC_TIMEOUT } from '../helpers/process.js'
 import { fromRoot } from '../helpers/project.js'
+import { spawnSync } from '../helpers/sync-process.js'
 
 /** Path of the built CLI. */
 export const program = fromRoot('dist/cli/walrus.cjs')
@@ -29,7 +28,6 @@ export function walrusIn(directory: string): (args: string[], input?: string, en
       input,
       env: { ...process.env, ...env },
       encoding: 'utf8',
-      ...SYNC_TIMEOUT,
     })
     return { status, out: stdout, err: stderr }
   }

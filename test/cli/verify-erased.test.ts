@@ -1,10 +1,10 @@
-import { execFileSync } from 'node:child_process'
 import { mkdirSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
 import { gzipSync } from 'node:zlib'
 import { expect, it } from 'vitest'
 import { bytes, type Encoding, json, openWal, structured, text, type WalOptions } from '../../src/index.js'
 import { directoryStore, type ShipOptions, shipWal } from '../../src/ship/index.js'
 import { IS_WINDOWS } from '../helpers/platform.js'
+import { execFileSync } from '../helpers/sync-process.js'
 import { useWorkingDirectory, walrus } from './in-process.js'
 
 useWorkingDirectory()

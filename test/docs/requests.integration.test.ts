@@ -1,5 +1,4 @@
 // Runs the two HTTP handlers of the ingestion guide in a server process.
-import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { request } from 'node:http'
@@ -8,6 +7,7 @@ import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { tsc } from '../helpers/project.js'
+import { execFileSync } from '../helpers/sync-process.js'
 import { programDirectory, startProgram } from '../pino/app.js'
 import { range } from '../system/contract/fixture.js'
 import { sample, samples } from './programs.js'

@@ -1,9 +1,10 @@
-import { execFileSync, type SpawnOptionsWithoutStdio, spawn } from 'node:child_process'
+import { type SpawnOptionsWithoutStdio, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { chownSync, existsSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { requireTools } from '../helpers/machine.js'
 import { fromRoot } from '../helpers/project.js'
+import { execFileSync } from '../helpers/sync-process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
 export interface PostgresServer {

@@ -1,8 +1,8 @@
-import { spawnSync } from 'node:child_process'
 import { rmSync } from 'node:fs'
 import { pathToFileURL } from 'node:url'
 import { expect, it, onTestFinished } from 'vitest'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { spawnSync } from '../helpers/sync-process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
 /** Takes all descriptors for 20 ms after each call that names a segment or a cache file. */

@@ -1,4 +1,3 @@
-import { execFileSync } from 'node:child_process'
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
@@ -6,6 +5,7 @@ import { hostName } from '../../src/file-system/node/this-machine.js'
 import { requireRoot } from '../helpers/machine.js'
 import { openBytes } from '../helpers/open-log.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
+import { execFileSync } from '../helpers/sync-process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
 requireRoot('prlimit', 'unshare')

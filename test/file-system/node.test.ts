@@ -1,4 +1,3 @@
-import { spawnSync } from 'node:child_process'
 import { rmSync, statSync, symlinkSync } from 'node:fs'
 import { createServer } from 'node:net'
 import { join } from 'node:path'
@@ -13,7 +12,7 @@ import {
   linkDirectory,
   posixError,
 } from '../helpers/platform.js'
-import { SYNC_TIMEOUT } from '../helpers/process.js'
+import { spawnSync } from '../helpers/sync-process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { fileSystemConformance } from './conformance.js'
 
@@ -37,7 +36,7 @@ describe('nodeFileSystem', () => {
   afterEach(() => rmSync(directory, { recursive: true }))
 
   function run(command: string, ...args: string[]): void {
-    const { status, stderr } = spawnSync(command, args, { encoding: 'utf8', ...SYNC_TIMEOUT })
+    const { status, stderr } = spawnSync(command, args, { encoding: 'utf8' })
     expect(stderr).toBe('')
     expect(status).toBe(0)
   }

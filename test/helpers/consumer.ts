@@ -1,8 +1,7 @@
-import { execFileSync, spawnSync } from 'node:child_process'
 import { cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { SYNC_TIMEOUT } from './process.js'
 import { assertBuildIsFresh, fromRoot, projectRoot } from './project.js'
+import { execFileSync, spawnSync } from './sync-process.js'
 import { tempDirectory } from './temp-directory.js'
 
 /** A temporary project that has installed the package from its tarball. */
@@ -31,7 +30,7 @@ export class Consumer {
 
   /** Runs Node.js in the project and returns its exit code and combined output. */
   node(...args: string[]): { status: number | null; output: string } {
-    const options = { cwd: this.directory, encoding: 'utf8', ...SYNC_TIMEOUT } as const
+    const options = { cwd: this.directory, encoding: 'utf8' } as const
     const { status, stdout, stderr } = spawnSync(process.execPath, args, options)
     return { status, output: `${stdout}${stderr}`.trim() }
   }
@@ -41,7 +40,7 @@ export class Consumer {
   }
 
   #npm(...args: string[]): void {
-    execFileSync('npm', args, { cwd: this.directory, stdio: ['ignore', 'ignore', 'inherit'], ...SYNC_TIMEOUT })
+    execFileSync('npm', args, { cwd: this.directory, stdio: ['ignore', 'ignore', 'inherit'] })
   }
 }
 
@@ -51,7 +50,6 @@ function pack(destination: string): string {
     cwd: projectRoot,
     encoding: 'utf8',
     stdio: ['ignore', 'pipe', 'inherit'],
-    ...SYNC_TIMEOUT,
   })
   return join(destination, name.trim())
 }

@@ -10,9 +10,6 @@ export interface Outcome {
   output: string
 }
 
-/** For `spawnSync()`. It blocks the worker, so the test's own timeout cannot end a child that hangs. */
-export const SYNC_TIMEOUT = { timeout: 120_000, killSignal: 'SIGKILL' } as const
-
 /** Runs a Node.js program, and kills it after the timeout. */
 export function runNode(args: readonly string[], options: { cwd: string; timeoutMs: number }): Promise<Outcome> {
   const { cwd, timeoutMs } = options

@@ -1,7 +1,7 @@
-import { execFileSync } from 'node:child_process'
 import { setTimeout } from 'node:timers/promises'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { assertBuildIsFresh, projectRoot } from '../helpers/project.js'
+import { execFileSync } from '../helpers/sync-process.js'
 import { NatsCluster } from './cluster.js'
 import { extractProgram, Program, page } from './guide-programs.js'
 import { eventually } from './helpers.js'

@@ -1,5 +1,5 @@
-import { execFileSync } from 'node:child_process'
 import { requireRoot } from '../helpers/machine.js'
+import { execFileSync } from '../helpers/sync-process.js'
 
 /** Routes between servers and client connections use separate networks, so that each can be partitioned alone. */
 export type Network = 'servers' | 'clients'

@@ -272,7 +272,8 @@ async function primary() {
 
 function fillDisk() {
   const { bavail, bsize } = statfsSync(root)
-  if (bavail * bsize > 4 << 20) spawnSync('fallocate', ['-l', String(bavail * bsize - (1 << 20)), ballastPath])
+  if (bavail * bsize > 4 << 20)
+    spawnSync('fallocate', ['-l', String(bavail * bsize - (1 << 20)), ballastPath], { timeout: 60_000 })
   for (const bytes of [1 << 16, 1 << 10]) {
     try {
       for (;;) appendFileSync(ballastPath, Buffer.alloc(bytes, 1))

@@ -1,4 +1,4 @@
-import { execFileSync, spawn } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { chmodSync, chownSync, cpSync, mkdirSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
@@ -8,6 +8,7 @@ import { health } from '../../src/index.js'
 import { requireRoot } from '../helpers/machine.js'
 import { IS_LINUX } from '../helpers/platform.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { execFileSync } from '../helpers/sync-process.js'
 import { walError } from '../helpers/waiting.js'
 import { dataOf, sharedFixture } from './helpers.js'
 

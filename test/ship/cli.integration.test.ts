@@ -1,10 +1,10 @@
-import { spawnSync } from 'node:child_process'
 import { appendFileSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import { openWal, text } from '../../src/index.js'
 import { fileContents, indexes, useWorkingDirectory, walrus } from '../cli/in-process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { spawnSync } from '../helpers/sync-process.js'
 
 async function succeeds(command: string, input = ''): Promise<string> {
   const { status, out, err } = await walrus(command, input)

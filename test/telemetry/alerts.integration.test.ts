@@ -1,9 +1,9 @@
-import { spawnSync } from 'node:child_process'
 import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import { requireTools } from '../helpers/machine.js'
 import { fromRoot } from '../helpers/project.js'
+import { spawnSync } from '../helpers/sync-process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
 const RULES = fromRoot('docs/operations/alerts.yml')

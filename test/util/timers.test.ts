@@ -1,10 +1,10 @@
-import { spawnSync } from 'node:child_process'
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { json } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { spawnSync } from '../helpers/sync-process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
 const library = JSON.stringify(new URL('../../dist/index.js', import.meta.url).href)

@@ -1,4 +1,4 @@
-import { type ChildProcess, execFileSync, spawn } from 'node:child_process'
+import { type ChildProcess, spawn } from 'node:child_process'
 import { chmod, mkdir, readdir, rm, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
@@ -8,6 +8,7 @@ import { requireRoot } from '../../helpers/machine.js'
 import { openLog } from '../../helpers/open-log.js'
 import { runNode } from '../../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../../helpers/project.js'
+import { execFileSync } from '../../helpers/sync-process.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { until } from '../../helpers/waiting.js'
 

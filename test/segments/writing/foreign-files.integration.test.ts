@@ -1,4 +1,3 @@
-import { execFileSync } from 'node:child_process'
 import { cpSync, lstatSync, mkdirSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
@@ -7,6 +6,7 @@ import type { Wal } from '../../../src/core/types/log.js'
 import { snapshotStore } from '../../../src/snapshots/store.js'
 import { expectToolsAgree } from '../../helpers/agreement.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
+import { execFileSync } from '../../helpers/sync-process.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
 

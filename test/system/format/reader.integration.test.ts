@@ -1,4 +1,4 @@
-import { execFile, execFileSync } from 'node:child_process'
+import { execFile } from 'node:child_process'
 import { appendFileSync, cpSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
@@ -11,6 +11,7 @@ import type { WalOptions } from '../../../src/index.js'
 import { requireTools } from '../../helpers/machine.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 import { fromRoot } from '../../helpers/project.js'
+import { execFileSync } from '../../helpers/sync-process.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 
 const run = promisify(execFile)

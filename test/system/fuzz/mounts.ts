@@ -1,6 +1,6 @@
-import { execFileSync } from 'node:child_process'
 import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
+import { execFileSync } from '../../helpers/sync-process.js'
 
 export interface Mount {
   path: string

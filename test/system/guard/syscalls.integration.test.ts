@@ -1,9 +1,9 @@
-import { execFileSync } from 'node:child_process'
 import { readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { requireRoot } from '../../helpers/machine.js'
 import { assertBuildIsFresh, fromRoot } from '../../helpers/project.js'
+import { execFileSync } from '../../helpers/sync-process.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 
 const APPENDS = 20

@@ -1,4 +1,3 @@
-import { execFileSync } from 'node:child_process'
 import { randomBytes } from 'node:crypto'
 import { readdirSync, rmSync, statfsSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -6,6 +5,7 @@ import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { backupWal, repairWal, trimWal, verifyWal } from '../../../src/admin/index.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { openBytes } from '../../helpers/open-log.js'
+import { execFileSync } from '../../helpers/sync-process.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { Mount } from './fixtures.js'
 

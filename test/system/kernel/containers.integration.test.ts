@@ -1,4 +1,4 @@
-import { execFileSync, spawn, spawnSync } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { cpSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
@@ -8,6 +8,7 @@ import { inspectWal } from '../../../src/admin/index.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { openBytes } from '../../helpers/open-log.js'
 import { assertBuildIsFresh, fromRoot } from '../../helpers/project.js'
+import { execFileSync, spawnSync } from '../../helpers/sync-process.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
 

@@ -1,9 +1,9 @@
-import { spawnSync } from 'node:child_process'
 import { rmSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
 import { openBytes } from '../../helpers/open-log.js'
 import { assertBuildIsFresh } from '../../helpers/project.js'
+import { spawnSync } from '../../helpers/sync-process.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 
 const program = fileURLToPath(new URL('exit.mjs', import.meta.url))

@@ -1,9 +1,10 @@
-import { type ChildProcess, execFileSync, spawn } from 'node:child_process'
+import { type ChildProcess, spawn } from 'node:child_process'
 import { existsSync, mkdirSync, rmSync, statfsSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import type { WalOptions } from '../../../src/core/types/opening.js'
 import { openBytes } from '../../helpers/open-log.js'
+import { execFileSync } from '../../helpers/sync-process.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 
 const writer = fileURLToPath(new URL('writer.mjs', import.meta.url))

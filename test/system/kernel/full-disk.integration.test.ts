@@ -1,4 +1,3 @@
-import { execFileSync, spawnSync } from 'node:child_process'
 import { closeSync, openSync, statfsSync, writeFileSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
@@ -7,6 +6,7 @@ import { verifyWal } from '../../../src/integrity/verify.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 import { fromRoot } from '../../helpers/project.js'
+import { execFileSync, spawnSync } from '../../helpers/sync-process.js'
 import { until, walError } from '../../helpers/waiting.js'
 import { Mount } from './fixtures.js'
 

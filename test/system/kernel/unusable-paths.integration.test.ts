@@ -1,4 +1,3 @@
-import { execFileSync } from 'node:child_process'
 import { chmodSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
@@ -6,6 +5,7 @@ import { nodeFileSystem as fs } from '../../../src/file-system/node.js'
 import { directoryStore, restoreWal, shipWal } from '../../../src/ship/index.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { openBytes } from '../../helpers/open-log.js'
+import { execFileSync } from '../../helpers/sync-process.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { Mount, Writer } from './fixtures.js'
 

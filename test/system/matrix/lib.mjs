@@ -20,7 +20,7 @@ export class Project {
     const tarball = execFileSync(
       'npm',
       ['pack', '--silent', '--ignore-scripts', '--pack-destination', this.directory],
-      { cwd: root, encoding: 'utf8' },
+      { cwd: root, encoding: 'utf8', timeout: 300_000 },
     ).trim()
     const allowed = Object.fromEntries(scripts.map(name => [name, true]))
     this.write('package.json', JSON.stringify({ private: true, type, allowScripts: allowed }))

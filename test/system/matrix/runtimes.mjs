@@ -108,6 +108,7 @@ function runSuites(wanted) {
       stdio: ['ignore', 'pipe', 'inherit'],
       env: { ...process.env, NO_COLOR: '1' },
       maxBuffer: 1 << 28,
+      timeout: 3_600_000,
     })
     if (status !== 0) hasFailed = true
     const counted = stdout.match(/^ *Tests .*$/m)?.[0].trim() ?? 'no tests'

@@ -12,7 +12,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
  * @typedef {{ path: string, image?: string, otherView?: string, undo: (() => void)[] }} Mount
  */
 
-const run = (command, ...args) => execFileSync(command, args, { stdio: ['ignore', 'pipe', 'pipe'], encoding: 'utf8' })
+const run = (command, ...args) =>
+  execFileSync(command, args, { stdio: ['ignore', 'pipe', 'pipe'], encoding: 'utf8', timeout: 120_000 })
 
 /** Creates and formats a disk image. */
 function device(root, mebibytes, ...make) {
@@ -178,7 +179,7 @@ export const FILE_SYSTEMS = [
 
 /** A file system without a journal needs fsck first. Exit codes 1 and 2 mean that errors were corrected. */
 function runFsck(image) {
-  const { status } = spawnSync('e2fsck', ['-fy', image], { stdio: 'ignore' })
+  const { status } = spawnSync('e2fsck', ['-fy', image], { stdio: 'ignore', timeout: 120_000 })
   if (status === null || status > 2) throw new Error(`e2fsck exited with ${status}`)
 }
 
@@ -207,7 +208,7 @@ function undoWithRetry(undo) {
       return undo()
     } catch (error) {
       if (attempt === 50) return console.error(`cleanup failed: ${error.message}`)
-      spawnSync('sleep', ['0.1'])
+      spawnSync('sleep', ['0.1'], { timeout: 60_000 })
     }
   }
 }

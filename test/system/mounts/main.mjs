@@ -131,10 +131,10 @@ async function killed(child) {
 }
 
 function versionOf({ debian }) {
-  const release = execFileSync('uname', ['-r'], { encoding: 'utf8' }).split('-')[0].trim()
+  const release = execFileSync('uname', ['-r'], { encoding: 'utf8', timeout: 60_000 }).split('-')[0].trim()
   if (debian === undefined) return `Linux ${release}`
   // biome-ignore lint/suspicious/noTemplateCurlyInString: the placeholder is dpkg's own.
-  const { stdout } = spawnSync('dpkg-query', ['-W', '-f', '${Version}', debian], { encoding: 'utf8' })
+  const { stdout } = spawnSync('dpkg-query', ['-W', '-f', '${Version}', debian], { encoding: 'utf8', timeout: 60_000 })
   return stdout.trim() || 'not installed'
 }
 

@@ -26,7 +26,7 @@ function isCalledByDependency() {
 // open(2) takes the lock of flock(2) if it gets O_EXLOCK.
 const locks = flags => typeof flags === 'number' && (flags & O_EXLOCK) !== 0
 const flock = fd =>
-  spawnSync('/usr/bin/flock', ['-xn', '3'], { stdio: ['ignore', 'ignore', 'ignore', fd] }).status === 0
+  spawnSync('/usr/bin/flock', ['-xn', '3'], { stdio: ['ignore', 'ignore', 'ignore', fd], timeout: 60_000 }).status === 0
 
 const { open, openSync } = fs
 fs.openSync = (path, flags, mode) => {

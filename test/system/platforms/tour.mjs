@@ -110,7 +110,11 @@ async function startChild(role, path, atLeast, url = '') {
 }
 
 function cli(args, input = '') {
-  const { status, stdout, stderr } = spawnSync(process.execPath, [CLI, ...args], { input, encoding: 'utf8' })
+  const { status, stdout, stderr } = spawnSync(process.execPath, [CLI, ...args], {
+    input,
+    encoding: 'utf8',
+    timeout: 300_000,
+  })
   assert.equal(status, 0, `walrus-wal ${args[0]} exited with ${status}: ${stderr || stdout}`)
   return stdout
 }
@@ -222,7 +226,7 @@ const steps = {
   },
 
   async 'copy of a log whose last commit was not published'(log, root) {
-    spawnSync(process.execPath, [CHILD, 'crash', log])
+    spawnSync(process.execPath, [CHILD, 'crash', log], { timeout: 300_000 })
     cli(['copy', log, join(root, 'copy')])
     assert.equal((await open(join(root, 'copy'))).lastIndex, 20)
   },
