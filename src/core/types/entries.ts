@@ -92,7 +92,12 @@ export interface EntryInput<In> extends ConditionalEntryOptions {
   data: In
 }
 
-/** Converts payloads to and from bytes. `bytes()`, `text()`, `json()` and `structured()` are built in. */
+/**
+ * Converts payloads to and from bytes. `bytes()`, `text()`, `json()` and `structured()` are built in.
+ *
+ * Each payload must decode by itself, because a read can begin at any entry, and in any process. An encoder that keeps
+ * state between payloads, such as a table of field names, can return wrong values after a restart.
+ */
 export interface Encoding<In, Out = In> {
   /** 1 to 64 bytes, stored in the log. Opening the log for writing with a different name fails with `WAL_MISMATCH`. */
   readonly name: string
