@@ -1,9 +1,9 @@
 // For a log within its limits, opening it, waiting and closing it changes no entry, however its directory came to be.
 import { createHash } from 'node:crypto'
-import { cpSync, mkdirSync, readdirSync, rmSync, statSync } from 'node:fs'
+import { cpSync, existsSync, mkdirSync, readdirSync, rmSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { afterAll, describe, expect, it, onTestFinished } from 'vitest'
 import { backupWal, copyWal, repairWal } from '../../src/admin/index.js'
 import { toBlockEnd } from '../../src/file-system/block.js'
 import type { Wal, WalOptions } from '../../src/index.js'
@@ -12,7 +12,6 @@ import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { type Clock, systemClock } from '../../src/util/clock.js'
 import { openLog } from '../helpers/open-log.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { IS_SOAK } from '../helpers/tier.js'
 
 const BATCHES = 100
 const BATCH_ENTRIES = 250
@@ -76,8 +75,7 @@ function tightMaxBytes({ directory }: Wal<string>): number {
   return Math.ceil(1.1 * names.reduce((sum, name) => sum + toBlockEnd(statSync(join(directory, name)).size), 0))
 }
 
-/** Returns an open log that has no background work left. */
-async function createLog(directory: string, options: WalOptions, keyCount: number): Promise<Wal<string>> {
+async function fill(directory: string, options: WalOptions, keyCount: number): Promise<void> {
   const filled = await openLog(directory, { ...options, sync: 'never' })
   for (let batch = 0; batch < BATCHES; batch++) {
     const numbers = Array.from({ length: BATCH_ENTRIES }, (_, i) => batch * BATCH_ENTRIES + i)
@@ -90,7 +88,16 @@ async function createLog(directory: string, options: WalOptions, keyCount: numbe
   }
   if (options.compression === 'gzip') await filled.compact({ compress: true })
   await filled.close()
+}
 
+const templates = tempDirectory('retention-templates')
+afterAll(() => rmSync(templates, { recursive: true }))
+
+/** Returns an open log that has no background work left. Filling one is slow, so each kind is filled once, and copied. */
+async function createLog(directory: string, options: WalOptions, keyCount: number): Promise<Wal<string>> {
+  const template = join(templates, [...Object.values(options), keyCount].join('-'))
+  if (!existsSync(template)) await fill(template, options, keyCount)
+  cpSync(template, directory, { recursive: true })
   const wal = await openLog(directory, options)
   await wal.append('last')
   return wal
@@ -127,11 +134,9 @@ const combinations = Object.keys(ORIGINS).flatMap(origin =>
     ),
   ),
 )
-/** This stride visits every value of each dimension. Not every prime does: 29 skips two of the limits. */
-const sample = combinations.filter((_, i) => IS_SOAK || i % 23 === 0)
 
 describe('opening a log that is within its limits changes no entry', () => {
-  it.each(sample)(
+  it.each(combinations)(
     'after $origin, with $limit, compression $compression and $keyCount keys',
     async ({ origin, limit, compression, keyCount }) => {
       const root = tempDirectory('retention')

@@ -27,7 +27,7 @@ describe.each(IS_SOAK ? (['binary', 'ndjson'] as const) : (['binary'] as const))
     basicSuites(simulatedFixtures({ format, segmentMaxBytes: 60_000 }))
   })
 
-  describe.runIf(IS_SOAK)('with small buffers', () => {
+  describe('with small buffers', () => {
     useTuning(SMALL)
     faultSuites(simulatedFixtures({ format }))
   })

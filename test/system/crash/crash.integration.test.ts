@@ -19,9 +19,6 @@ function injectFaults(...more: string[]): Promise<number> {
 /** The soak tier tries every sync policy. */
 const somePolicies = IS_SOAK ? [] : ['--policy', 'always']
 
-/** The soak tier crashes the long workloads at every operation. */
-const someOperations = IS_SOAK ? [] : ['--stride', '3']
-
 describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   beforeAll(compileSimulation)
 
@@ -35,11 +32,11 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   })
 
   it('erases deleted entries and no others after a power loss or kill', async () => {
-    await exploreCrashes(IS_SOAK ? 1000 : 300, '--workload', 'erase', '--policy', 'never', ...someOperations)
+    await exploreCrashes(1000, '--workload', 'erase', '--policy', 'never')
   })
 
   it('loads the states of a replay, and erases stored ones, after a power loss or kill', async () => {
-    await exploreCrashes(IS_SOAK ? 500 : 150, '--workload', 'states', '--policy', 'never', ...someOperations)
+    await exploreCrashes(500, '--workload', 'states', '--policy', 'never')
   })
 
   it('does the same after a full disk or an I/O error', async () => {

@@ -20,8 +20,6 @@ export interface Effort {
   crashes: number
   /** After a recovery, crash again at one in this many operations. */
   nestedEvery: number
-  /** Crash at one in this many operations of the workload, instead of at each. */
-  stride?: number
 }
 
 export interface Failure {
@@ -133,15 +131,9 @@ export class Explorer {
   /** Selects the crashes to try at a step. `depth` is the number of earlier crashes. */
   #crashesAt(depth: number, step: number, choice: Random): Crash[] {
     if (this.#only !== undefined) return this.#wanted(depth, step)
-    if (depth === 0) return this.#isSampled(choice) ? this.#allCrashes(choice) : []
+    if (depth === 0) return this.#allCrashes(choice)
     if (depth >= MAX_DEPTH || choice.below(this.#effort.nestedEvery) > 0) return []
     return [randomCrash(choice)]
-  }
-
-  /** The sample is random, because a fixed stride could miss the same operation in every round of a workload. */
-  #isSampled(choice: Random): boolean {
-    const { stride = 1 } = this.#effort
-    return stride === 1 || choice.below(stride) === 0
   }
 
   /** Selects the crashes to try after the last step, when all calls have settled. */

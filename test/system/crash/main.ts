@@ -17,7 +17,7 @@ import { WORKLOADS } from './workloads.js'
  *   --minutes n                     run for this long instead
  *   --threads n                     worker threads (default 2)
  *   --seed n                        first seed (default 1)
- *   --stride n                      fail every fsync and every nth other operation, corrupt every nth byte, crash at one in n
+ *   --stride n                      fail every fsync and every nth other operation, corrupt every nth byte
  *   --workload name, --policy name  run only these. Faults default to the workload 'mixed'
  *
  * Each failure prints the --at or --fault command that reproduces it.
@@ -140,8 +140,7 @@ function* round(seed: number): Generator<Job, void> {
     const fault = { stride: Number(values.stride ?? (isSampled ? 8 : 1)), images: isSampled ? 1 : 6 }
     if (kinds.includes('fault'))
       yield { kind: 'fault', workload: values.workload ?? 'mixed', policy, seed, effort: fault }
-    const depth = isSampled ? { crashes: 1, nestedEvery: 32 } : { crashes: 6, nestedEvery: 8 }
-    const effort = { ...depth, stride: Number(values.stride ?? 1) }
+    const effort = isSampled ? { crashes: 1, nestedEvery: 32 } : { crashes: 6, nestedEvery: 8 }
     for (const { name } of WORKLOADS) {
       const isWanted = values.workload === undefined || values.workload === name
       if (kinds.includes('crash') && isWanted) yield { kind: 'crash', workload: name, policy, seed, effort }
