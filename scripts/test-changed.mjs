@@ -37,5 +37,5 @@ if (tests.length === 0) {
 console.log(`Running the unit tests in ${tests.join(', ')}`)
 // Some tests run dist/, and fail if it is older than src/.
 execFileSync(process.execPath, ['scripts/build.mjs'], { stdio: 'inherit' })
-const vitest = ['node_modules/vitest/vitest.mjs', 'run', '--project', 'unit', '--passWithNoTests', ...tests]
+const vitest = ['node_modules/vitest/vitest.mjs', 'run', '--project', 'unit*', '--passWithNoTests', ...tests]
 process.exitCode = spawnSync(process.execPath, vitest, { stdio: 'inherit' }).status ?? 1

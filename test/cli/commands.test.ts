@@ -43,9 +43,7 @@ it.each([
 ] as const)('reports a writer that was stopped by %s as %s', async (signal, state) => {
   const append = start('append log')
   append.stdin.write('one\n')
-  await expect
-    .poll(info, { timeout: 30_000 })
-    .toMatchObject({ lastIndex: 1, writer: { state: 'open', pid: append.pid } })
+  await expect.poll(info).toMatchObject({ lastIndex: 1, writer: { state: 'open', pid: append.pid } })
   append.kill(signal)
   await once(append, 'exit')
   expect((await info()).writer.state).toBe(state)

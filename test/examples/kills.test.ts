@@ -202,7 +202,7 @@ it('otlp sends the spans that it exported during an outage', async () => {
   await provider.forceFlush()
   // Protobuf stores strings as they are, so the names of the spans can be found without decoding.
   const received = () => new Set(collector.stored.join().match(/order <\d+>/g)).size
-  await expect.poll(received, { timeout: 60_000 }).toBe(1000)
+  await expect.poll(received).toBe(1000)
 })
 
 it('yjs-store keeps every acknowledged edit while it reclaims space, and does not grow', async () => {

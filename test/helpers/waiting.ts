@@ -6,11 +6,11 @@ export async function turns(count = 5): Promise<void> {
   for (let turn = 0; turn < count; turn++) await new Promise(resolve => setImmediate(resolve))
 }
 
-/** Polls a condition on every event loop iteration, for up to 10 seconds. */
+/** Polls a condition on every event loop iteration, for up to a minute. */
 export async function until(condition: () => boolean, what = condition.toString()): Promise<void> {
-  const deadline = Date.now() + 10_000
+  const deadline = Date.now() + 60_000
   while (!condition()) {
-    if (Date.now() > deadline) throw new Error(`condition not met after 10 s: ${what}`)
+    if (Date.now() > deadline) throw new Error(`condition not met after 60 s: ${what}`)
     await turns(1)
   }
 }

@@ -215,7 +215,7 @@ describe('API', () => {
 
   it('runs a verification in the background', async () => {
     await fetch(`${url}api/verify`, { method: 'POST', headers: writeHeaders() })
-    await expect.poll(async () => (await getJson('api/state')).verification.kind, { timeout: 20_000 }).toBe('done')
+    await expect.poll(async () => (await getJson('api/state')).verification.kind).toBe('done')
     expect((await getJson('api/state')).verification).toMatchObject({ report: { ok: true, entries: 300 } })
   })
 

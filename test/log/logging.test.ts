@@ -88,7 +88,7 @@ describe('the logger receives', () => {
     const wal = await openBytes(fs, { logger })
     disk.set('full')
     wal.append('held').catch(() => undefined)
-    await vi.waitFor(() => expect(wal.status).toBe('paused'))
+    await expect.poll(() => wal.status).toBe('paused')
     disk.set('ok')
     await wal.resume()
     await wal.close()

@@ -26,7 +26,7 @@ it('keeps the lines of an exit and an uncaught error during an outage, and sends
 
   sink.answer = () => 204
   const app = startApp(cwd, options, 'log(1001, 1001); await stdinEnded()')
-  await expect.poll(() => sink.stored.length, { timeout: 60_000 }).toBeGreaterThanOrEqual(1001)
+  await expect.poll(() => sink.stored.length).toBeGreaterThanOrEqual(1001)
   app.child.stdin.end()
   expect([await app.ended, app.stderr]).toEqual([0, ''])
   expect(numbersOf(sink.stored)).toEqual(range(1, 1001))
@@ -38,7 +38,7 @@ it('releases the lock when pino terminates the worker', async () => {
   const code = `const stream = logger[pino.symbols.streamSym].on('error', () => {})
     log(1, 1); await flush(); await stream.worker.terminate(); console.log('terminated'); await stdinEnded()`
   const app = startApp(cwd, { url: sink.url }, `process.stdin.resume(); ${code}`)
-  await expect.poll(() => app.stdout || app.stderr, { timeout: 60_000 }).toBe('terminated\n')
+  await expect.poll(() => app.stdout || app.stderr).toBe('terminated\n')
 
   await using wal = await openWal(join(cwd, 'buffer'), { encoding: text() })
   expect(wal.lastIndex).toBe(1)

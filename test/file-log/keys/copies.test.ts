@@ -103,7 +103,7 @@ describe.each(FORMATS)('key versions and producers (%s)', format => {
   it('survive retention', async () => {
     const wal = await new ArchiveFixture().open({ format, retention: { maxSegments: 2 } })
     await writeHistory(wal)
-    await expect.poll(() => wal.firstIndex, { timeout: 20_000 }).toBe(10)
+    await expect.poll(() => wal.firstIndex).toBe(10)
     await expectContinues(wal)
   })
 

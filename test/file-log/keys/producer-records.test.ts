@@ -94,7 +94,7 @@ describe.each(FORMATS)('producer records (%s)', format => {
     await using follower = await follow()
     await advance(wal, 1)
     await wal.sync()
-    await expect.poll(() => sequences(follower), { timeout: 20_000 }).toEqual({ p: 1 })
+    await expect.poll(() => sequences(follower)).toEqual({ p: 1 })
     await advance(wal, 2)
     await using late = await follow()
     expect(await sequences(late)).toEqual({ p: 1 })

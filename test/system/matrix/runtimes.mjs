@@ -100,7 +100,7 @@ function runSuites(wanted) {
   const root = fileURLToPath(new URL('../../..', import.meta.url))
   const project = install(wanted)
   for (const name of wanted) {
-    const args = ['node_modules/vitest/vitest.mjs', 'run', '--project=unit', '--reporter=dot']
+    const args = ['node_modules/vitest/vitest.mjs', 'run', '--project=unit*', '--reporter=dot']
     const from = Date.now()
     const { status, stdout } = spawnSync(executablePath(project, name), args, {
       cwd: root,

@@ -22,4 +22,4 @@ if [ "$name" = windows ]; then
   [ -d node_modules ] || npm ci --silent --ignore-scripts --no-audit --os=win32 --cpu=x64
 fi
 
-exec bash "$node" "$name" node_modules/vitest/vitest.mjs run --project unit "$@"
+exec bash "$node" "$name" node_modules/vitest/vitest.mjs run --project 'unit*' "$@"

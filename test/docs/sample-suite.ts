@@ -1,0 +1,73 @@
+import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { dirname } from 'node:path'
+import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
+import { CAN_SHARE, HAS_SQLITE } from '../helpers/platform.js'
+import { missingLines, warningsIn } from '../helpers/printed.js'
+import { runNode } from '../helpers/process.js'
+import { assertBuildIsFresh, fromRoot, projectRoot, tsc } from '../helpers/project.js'
+import { type Snippet, snippetsOf } from '../helpers/snippets.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
+
+/** These pages demonstrate a failure. Every other sample must be quiet. */
+const INTENDED_WARNINGS: Record<string, RegExp> = {
+  'docs/guides/consumers.md': /^(consumer handler failed|entry dead-lettered)/,
+  'docs/guides/erasing-personal-data.md': /^entry dead-lettered/,
+  'docs/guides/store-and-forward.md': /^(consumer handler failed|entry dead-lettered)/,
+  'docs/guides/testing.md': /^(no space left|disk space available)/,
+  'docs/guides/webhooks.md': /^entry (skipped|dead-lettered)/,
+}
+
+/** Returns the samples of a page, or a whole TypeScript file as one sample. */
+export function samplesIn(path: string): Snippet[] {
+  const text = readFileSync(fromRoot(path), 'utf8')
+  return path.endsWith('.md') ? snippetsOf(path, text) : [{ name: `${path}:1`, code: text, run: true }]
+}
+
+/** `README.md:41` is built as README.md-41.ts. */
+const fileOf = (folder: string, { name }: Snippet, ending: string) =>
+  fromRoot(folder, `${name.replace(':', '-')}.${ending}`)
+
+function compileAll(folder: string, snippets: Snippet[]): Promise<{ ended: unknown; output: string }> {
+  rmSync(fromRoot(folder), { recursive: true, force: true })
+  for (const snippet of snippets) {
+    mkdirSync(dirname(fileOf(folder, snippet, 'ts')), { recursive: true })
+    writeFileSync(fileOf(folder, snippet, 'ts'), snippet.code)
+  }
+
+  const compilerOptions = { noEmit: false, noUnusedLocals: false, noUnusedParameters: false }
+  const config = {
+    extends: '../../tsconfig.json',
+    compilerOptions,
+    include: ['**/*.ts', '../../examples/support/*.d.ts'],
+  }
+  writeFileSync(fromRoot(folder, 'tsconfig.json'), JSON.stringify(config))
+  return runNode(tsc('-p', fromRoot(folder, 'tsconfig.json')), { cwd: projectRoot, timeoutMs: 100_000 })
+}
+
+/** Compiles the samples into `folder`, which is in `build`, and runs each `runs` times in one working directory. */
+export function sampleSuite(folder: string, snippets: Snippet[], runs: number): void {
+  beforeAll(assertBuildIsFresh)
+
+  // The following tests run the compiled output.
+  it('compiles', async () => {
+    expect(snippets).not.toEqual([])
+    expect(await compileAll(folder, snippets)).toEqual({ ended: 0, output: '' })
+  })
+
+  const runnable = snippets.filter(({ run, code }) => run && (HAS_SQLITE || !code.includes('node:sqlite')))
+  it.for(runnable)('$name runs and prints the documented output', async (snippet, { skip }) => {
+    skip(!CAN_SHARE && snippet.code.includes('shareWal('), 'shareWal() is not supported on Windows')
+    // The sender of the webhooks guide refuses local addresses unless they are listed.
+    vi.stubEnv('ALLOW_IPS', '127.0.0.1')
+    onTestFinished(() => void vi.unstubAllEnvs())
+    const cwd = tempDirectory('sample')
+    onTestFinished(() => rmSync(cwd, { recursive: true }))
+    for (let run = 0; run < runs; run++) {
+      const { ended, output } = await runNode([fileOf(folder, snippet, 'js')], { cwd, timeoutMs: 100_000 })
+      expect(ended, output).toBe(0)
+      expect(missingLines(snippet.code, output), output).toEqual([])
+      const intended = INTENDED_WARNINGS[snippet.name.split(':')[0]!]
+      expect(warningsIn(output).filter(line => !intended?.test(line))).toEqual([])
+    }
+  })
+}
