@@ -1,4 +1,4 @@
-// Usage: npm run bench:allocations
+// Usage: npm run soak -- allocations
 // Prints the bytes allocated per entry by common calls, and exits with 1 if a call exceeds its limit. The script's V8
 // flags make the young generation large enough to avoid any collection, so that heap growth equals allocation.
 import { mkdtempSync, rmSync } from 'node:fs'

@@ -24,7 +24,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: npm ci
       - run: sudo env "PATH=$PATH" bash scripts/install-test-tools.sh --soak
-      - run: sudo env "PATH=$PATH" npm run soak -- --minutes 90
+      - run: sudo env "PATH=$PATH" npm run soak -- all --minutes 90
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

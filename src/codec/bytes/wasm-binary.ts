@@ -1,4 +1,4 @@
-/** Compiled from wasm/codec.assemblyscript by `npm run build:wasm`. Do not edit. */
+/** Compiled from wasm/codec.assemblyscript by `node wasm/build.mjs`. Do not edit. */
 export const WASM_BASE64 = [
   'AGFzbQEAAAABMwdgA39/fwF/YAJ/fwF/YAN/f38AYAR/f398AGAJf39/f3x/f39/AX9gAABgBH9/f3wBfwIPAQNlbnYGbWVtb3J5',
   'AgABAwoJAAIDBAEFBgABB1IJBGluaXQABQNjcmMABwppbmRleGVkQ3JjAAYHYm9keUNyYwAIBHNlYWwAAgRzY2FuAAMHaXNBc2Np',

@@ -66,7 +66,7 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   })
 
   it('returns no phantom entries from structurally corrupt files, and open agrees with verify', async () => {
-    // `npm run soak:corruption` tries 100,000.
+    // `npm run soak -- corruption` tries 100,000.
     expect(await runSimulation('corrupt directories tried', 'structure/main.js', '--count', '100')).toBe(100)
   })
 

@@ -1,5 +1,5 @@
 /*
- * Runs seeded random programs against each backend and checks them against one model: `npm run fuzz -- [options]`.
+ * Runs seeded random programs against each backend and checks them against one model: `npm run soak -- fuzz [options]`.
  *
  *   --minutes n    duration (default 10)
  *   --logs n       stop after this many seeds
@@ -99,5 +99,5 @@ async function fuzz(backend: string, seed: number): Promise<void> {
   await shrink(programs, fails, Number(values.shrink) * 1000)
   console.log(`FAILED ${backend}, seed ${seed}:`, failure instanceof Violation ? failure.message : failure)
   const flags = `${values.mounts ? ' --mounts' : ''}${values.full ? ' --full' : ''}`
-  console.log(`To reproduce: npm run fuzz -- --backends ${backend} --seed ${seed} --logs 1${flags}\n`)
+  console.log(`To reproduce: npm run soak -- fuzz --backends ${backend} --seed ${seed} --logs 1${flags}\n`)
 }

@@ -1,6 +1,6 @@
 // Repeatedly kills a program with SIGKILL, restarts it and checks what it left.
 //
-//   npm run kill9 -- [log|archive|consumers] --rounds 50 --seed 1
+//   npm run soak -- kill9 [log|archive|consumers] --rounds 50 --seed 1
 //   log --format ndjson
 //   archive --at-requests                            kill before and after each store write in turn
 //   archive --store http://host:port/bucket/prefix   use S3, with credentials from DRILL_ACCESS and DRILL_SECRET

@@ -17,7 +17,7 @@ import { lastIndexIn, STEPS, writer } from './steps.mjs'
 const { values, positionals } = parseArgs({ options: { write: { type: 'boolean' } }, allowPositionals: true })
 const page = fileURLToPath(new URL('../../../docs/operations/file-systems.md', import.meta.url))
 const steps = fileURLToPath(new URL('steps.mjs', import.meta.url))
-const [BEGIN, END] = ['<!-- made by npm run mounts -->', '<!-- end -->']
+const [BEGIN, END] = ['<!-- made by npm run soak -- mounts -->', '<!-- end -->']
 const COLUMNS = [...Object.keys(STEPS), 'other mount', 'full', 'power loss']
 
 const kinds = FILE_SYSTEMS.filter(({ name }) => positionals.length === 0 || positionals.includes(name))

@@ -7,7 +7,7 @@ import { IS_SOAK } from '../../helpers/tier.js'
 requireRoot('mount', 'mkfs.ext4', 'mkfs.xfs', 'mkfs.btrfs')
 beforeAll(assertBuildIsFresh)
 
-// test/system/kernel covers the plain file systems. `npm run mounts` also covers mount options and FUSE file systems.
+// test/system/kernel covers the plain file systems. `npm run soak -- mounts` also covers mount options and FUSE file systems.
 it.each(IS_SOAK ? ['ext4', 'xfs', 'btrfs', 'overlay on ext4'] : ['overlay on ext4'])(
   'survives a kill, a full disk and power loss on %s',
   async name => {

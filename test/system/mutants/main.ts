@@ -6,7 +6,7 @@ import { MUTANTS } from './table.js'
 
 /**
  * Applies each mutant in turn and runs the suites that must detect it.
- * Usage: npm run mutants -- [--table name]... [--sample n] [part of a mutant's name or source path]...
+ * Usage: npm run soak -- mutants [--table name]... [--sample n] [part of a mutant's name or source path]...
  */
 const { values, positionals: filters } = parseArgs({
   options: { table: { type: 'string', multiple: true }, sample: { type: 'string', default: '1' } },

@@ -1,9 +1,9 @@
 // Runs random applications against a random world in virtual time. See docs/internals/testing.md.
 //
-//   npm run simulate -- --minutes 5          fresh seeds until the time is up (default: one minute)
-//   npm run simulate -- --seed 7             one seed
-//   npm run simulate -- --seed 1 --count 50  consecutive seeds; --minutes also works here
-//   npm run simulate -- FILE...              stored scenarios
+//   npm run soak -- simulate --minutes 5          fresh seeds until the time is up (default: one minute)
+//   npm run soak -- simulate --seed 7             one seed
+//   npm run soak -- simulate --seed 1 --count 50  consecutive seeds; --minutes also works here
+//   npm run soak -- simulate FILE...              stored scenarios
 //
 //   --application NAME  generates only this kind of application
 //   --trace             prints the scenario and what happens
