@@ -106,10 +106,11 @@ export function fileSuite(connect: (path: string) => Database): void {
     describe.runIf(IS_LINUX)('the main file, whose pages SQLite may not copy again,', () => {
       async function afterFailure() {
         const context = await setUp()
-        // A descriptor that cannot write, as that of a read-only connection.
-        fs.writeFileSync(context.path, '')
-        const readOnly = fs.openSync(context.path, 'r')
-        onTestFinished(() => fs.closeSync(readOnly))
+        // Descriptors that cannot rewrite the file, such as that of a read-only connection.
+        for (const flags of ['w', 'a+', 'r']) {
+          const fd = fs.openSync(context.path, flags)
+          onTestFinished(() => fs.closeSync(fd))
+        }
         const database = context.open()
         const model = sumsIn(database, context.wal)
         failCommit(database, 'disk I/O error')

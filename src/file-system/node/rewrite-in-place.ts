@@ -30,7 +30,9 @@ function descriptorOf(path: string): number {
     try {
       const { dev, ino } = fs.fstatSync(Number(name), { bigint: true })
       if (dev !== file.dev || ino !== file.ino) continue
-      if (fs.lstatSync(`/proc/self/fd/${name}`).mode & fs.constants.S_IWUSR) return Number(name)
+      // The application may have a descriptor too. With O_APPEND, Linux ignores the offset of a write.
+      const flags = Number.parseInt(/flags:\s*(\d+)/.exec(fs.readFileSync(`/proc/self/fdinfo/${name}`, 'utf8'))![1]!, 8)
+      if (flags & fs.constants.O_RDWR && !(flags & fs.constants.O_APPEND)) return Number(name)
     } catch {
       // It was closed after the listing.
     }
