@@ -199,7 +199,20 @@ export class PositionRow {
   }
 
   #hasRows(table: string): boolean {
-    return firstRow(this.#database, `SELECT 1 FROM main."${table.replaceAll('"', '""')}" LIMIT 1`) !== undefined
+    try {
+      return firstRow(this.#database, `SELECT 1 FROM main."${table.replaceAll('"', '""')}" LIMIT 1`) !== undefined
+    } catch (error) {
+      const sql = "SELECT sql FROM sqlite_master WHERE name = ? COLLATE NOCASE AND sql LIKE 'CREATE VIRTUAL TABLE%'"
+      const definition = firstRow<{ sql: string }>(this.#database, sql, table)?.sql
+      if (definition === undefined) throw error
+
+      // A contentless full-text index cannot always be scanned, but it lists its segments in an ordinary table.
+      const ftsVersion = /\bUSING\W+fts([45])\b/i.exec(definition)?.[1]
+      if (ftsVersion !== undefined) return this.#hasRows(ftsVersion === '5' ? `${table}_idx` : `${table}_segdir`)
+
+      const message = `The read model '${this.#name}' cannot check that the virtual table '${table}' is empty: ${reasonOf(error)}. Load its extension before you call readModel(). A table that cannot be read without a WHERE clause is not supported.`
+      throw new WalError('WAL_UNSUPPORTED', message, { cause: error })
+    }
   }
 
   #mismatch(problem: string, page = CHANGING): WalError {

@@ -2,7 +2,7 @@
 import fs from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import { health, json } from '../../src/index.js'
+import { health, json, readModel } from '../../src/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { ManualClock } from '../helpers/manual-clock.js'
@@ -142,7 +142,7 @@ export function fileSuite(connect: (path: string) => Database): void {
         const { wal, database, model, open, eventually } = await afterFailure()
         const [other, exec, write] = [open(), database.exec.bind(database), vi.spyOn(fs, 'writeSync')]
         database.exec = sql => {
-          if (sql === 'BEGIN IMMEDIATE') other.exec('CREATE TABLE passing (n); DROP TABLE passing')
+          if (sql.startsWith('BEGIN')) other.exec('CREATE TABLE passing (n); DROP TABLE passing')
           return exec(sql)
         }
         const running = model.run()
@@ -241,6 +241,25 @@ export function fileSuite(connect: (path: string) => Database): void {
       open().exec(lock)
       await expect(append().then(model.catchUp)).rejects.toThrow('database is locked')
     })
+  })
+
+  it.each(['fts5(t)', "fts5(t, content='')", "fts5(t, content='', columnsize=0)", 'fts3(t)', "FTS4(t, content='')"])('takes only an empty %s', async module => {
+    const { wal, open, append } = await setUp()
+    const database = open()
+    database.exec(`CREATE VIRTUAL TABLE search USING ${module}`)
+    const apply = () => database.exec("INSERT INTO search (rowid, t) VALUES (1, 'tea')")
+    const define = () => readModel(wal, 'search', { database, tables: ['search'], apply })
+    await append().then(define().catchUp)
+    database.exec('DROP TABLE walrus_position')
+    expect(define).toThrow('has rows')
+  })
+
+  it('refuses a virtual table whose rows it cannot check', async () => {
+    const { wal, open } = await setUp()
+    const database = open()
+    database.exec('CREATE VIRTUAL TABLE words USING fts3tokenize(simple)')
+    const define = async () => readModel(wal, 'words', { database, tables: ['words'], apply() {} })
+    await walError(define(), 'WAL_UNSUPPORTED')
   })
 
   describe('the -wal file', () => {
