@@ -11,7 +11,7 @@ type Row = { position: string | null; tables: string; key_prefix: string }
 /** Builds from before the names read a column `prefix` here. They fail without it, instead of taking another's position. */
 const CREATE_TABLE =
   'CREATE TABLE IF NOT EXISTS walrus_position (name TEXT PRIMARY KEY, tables TEXT NOT NULL, key_prefix TEXT NOT NULL, position TEXT)'
-const INTO = 'INTO walrus_position (name, tables, key_prefix, position)'
+const INTO = 'INTO main.walrus_position (name, tables, key_prefix, position)'
 
 const CHANGING = 'walrus-wal/docs/guides/projections.md#changing-a-read-model'
 
@@ -46,8 +46,8 @@ export class PositionRow {
     fromDriver(database.exec(CREATE_TABLE))
     this.#refuseUnnamed()
     // A driver that binds only its first argument would update no row if the name were a parameter.
-    this.#update = database.prepare(`UPDATE walrus_position SET position = ? WHERE name = ${quote(name)}`)
-    this.#select = database.prepare('SELECT position, tables, key_prefix FROM walrus_position WHERE name = ?')
+    this.#update = database.prepare(`UPDATE main.walrus_position SET position = ? WHERE name = ${quote(name)}`)
+    this.#select = database.prepare('SELECT position, tables, key_prefix FROM main.walrus_position WHERE name = ?')
     this.wasCreated = this.#isNew()
     if (!this.wasCreated) return
 
@@ -123,7 +123,7 @@ export class PositionRow {
         `lists '${table}', which is not one of your tables in the main database. Create the tables before you call readModel(). SQL views, temporary tables and attached tables are not supported.`,
       )
 
-    const sql = `SELECT name FROM walrus_position, json_each(tables) WHERE value = ? COLLATE NOCASE AND name <> ${quote(this.#name)}`
+    const sql = `SELECT name FROM main.walrus_position, json_each(tables) WHERE value = ? COLLATE NOCASE AND name <> ${quote(this.#name)}`
     const owner = firstRow<{ name: string }>(this.#database, sql, table)?.name
     if (owner === undefined) return
     throw this.#mismatch(

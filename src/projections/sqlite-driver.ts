@@ -5,8 +5,10 @@ import type { ReadModelOptions } from './read-model-options.js'
 export type Database = ReadModelOptions<unknown>['database']
 
 export function inTransaction<Result>(database: Database, work: () => Result): Result {
-  database.exec('BEGIN IMMEDIATE')
+  database.exec('BEGIN')
   try {
+    // Takes the write lock. BEGIN IMMEDIATE would take that of every attached database too.
+    database.exec('UPDATE main.walrus_position SET position = position WHERE 0')
     const result = work()
     database.exec('COMMIT')
     return result

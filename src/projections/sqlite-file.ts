@@ -169,7 +169,7 @@ export class SqliteFile {
   sync(write: () => void): void {
     const database = this.#database
     const hasFailed =
-      failedSyncs.has(this.#path) || firstRow(database, `SELECT 1 FROM walrus_position WHERE name = ${FAILED_SYNC}`)
+      failedSyncs.has(this.#path) || firstRow(database, `SELECT 1 FROM main.walrus_position WHERE name = ${FAILED_SYNC}`)
 
     // EXTRA equals FULL in WAL mode. A rollback journal needs it, or the journal can return and undo the commit.
     this.#withSynchronous('EXTRA', () => {
@@ -182,7 +182,7 @@ export class SqliteFile {
       this.transaction(() => {
         if (hasFailed) {
           this.#rewriteMainFile()
-          database.exec(`DELETE FROM walrus_position WHERE name = ${FAILED_SYNC}`)
+          database.exec(`DELETE FROM main.walrus_position WHERE name = ${FAILED_SYNC}`)
         }
         write()
       })
@@ -221,7 +221,7 @@ export class SqliteFile {
   /** The row needs no sync: it matters only for as long as the page cache has pages that the disk lacks. */
   #recordFailedSync(): void {
     failedSyncs.add(this.#path)
-    const sql = `INSERT OR IGNORE INTO walrus_position (name, tables, key_prefix) VALUES (${FAILED_SYNC}, '[]', '')`
+    const sql = `INSERT OR IGNORE INTO main.walrus_position (name, tables, key_prefix) VALUES (${FAILED_SYNC}, '[]', '')`
     try {
       this.#withSynchronous('NORMAL', () => this.#database.exec(sql))
     } catch {
@@ -255,7 +255,7 @@ export class SqliteFile {
 
   /** Returns false if another connection is in the way. Does nothing unless the journal mode is WAL. */
   #emptyWal(): boolean {
-    if (this.#watchingSyncs(() => this.#pragma('wal_checkpoint(TRUNCATE)')).busy) return false
+    if (this.#watchingSyncs(() => this.#pragma('main.wal_checkpoint(TRUNCATE)')).busy) return false
     this.#hasEmptiedWal = true
     return true
   }

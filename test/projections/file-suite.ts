@@ -254,6 +254,39 @@ export function fileSuite(connect: (path: string) => Database): void {
     expect(define).toThrow('has rows')
   })
 
+  it('neither locks nor checkpoints an attached database', async () => {
+    const { wal, path, open, append } = await setUp()
+    const [database, other] = [open(), open(`${path}.other`)]
+    other.exec('CREATE TABLE accounts (id); BEGIN IMMEDIATE')
+    database.exec(`ATTACH '${path}.other' AS other`)
+    const model = sumsIn(database, wal)
+    await append().then(model.compact)
+    expect(model.stored()).toBe(1)
+  })
+
+  it('lets retention delete beside a database that is attached read-only', async () => {
+    const { wal, path, open, append, warnings, eventually } = await setUp()
+    const database = open()
+    open(`${path}.other`).exec('CREATE TABLE accounts (id)')
+    // better-sqlite3 does not accept URIs by default, so the file's mode has to do for it.
+    fs.chmodSync(`${path}.other`, 0o444)
+    database.exec(`ATTACH '${'isOpen' in database ? `file:${path}.other?mode=ro` : `${path}.other`}' AS other`)
+    const running = sumsIn(database, wal).run()
+    await append().then(() => wal.rotate())
+    await eventually(() => wal.firstIndex === 2 || warnings().length > 0)
+    await Promise.all([wal.close(), running])
+    expect(warnings()).toEqual([])
+  })
+
+  it('does not take the position of an attached database when its own is dropped', async () => {
+    const { wal, path, open, append } = await setUp()
+    const database = open()
+    const model = sumsIn(database, wal)
+    await append().then(sumsIn(open(`${path}.other`), wal).catchUp)
+    database.exec(`ATTACH '${path}.other' AS other; DROP TABLE main.walrus_position`)
+    await walError(model.catchUp(), 'WAL_MISMATCH')
+  })
+
   it('refuses a virtual table whose rows it cannot check', async () => {
     const { wal, open } = await setUp()
     const database = open()

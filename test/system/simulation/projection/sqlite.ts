@@ -128,9 +128,9 @@ export class SqliteConnection {
 
   #query(sql: string, value: string | undefined): object | undefined {
     if (!this.isOpen) throw new Error('database is not open')
-    if (sql.startsWith('PRAGMA wal_checkpoint')) return { busy: Number(!this.#file.checkpoint()) }
+    if (sql.startsWith('PRAGMA main.wal_checkpoint')) return { busy: Number(!this.#file.checkpoint()) }
     if (sql.startsWith('PRAGMA')) return { synchronous: this.#synchronous, journal_mode: 'wal', file: this.#path }
-    if (!sql.includes('FROM walrus_position WHERE name =')) return undefined
+    if (!sql.includes('FROM main.walrus_position WHERE name =')) return undefined
     return (this.draft ?? this.#file.committed).get(value ?? nameIn(sql))
   }
 
