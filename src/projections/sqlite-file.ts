@@ -12,6 +12,7 @@ type PragmaColumn = 'synchronous' | 'journal_mode' | 'file' | 'busy' | 'timeout'
 // Each driver has its own error codes, but all of them pass on the messages of SQLite.
 const isLocked = (error: unknown) => /database (table )?is locked/.test(reasonOf(error))
 const isFull = (error: unknown) => reasonOf(error).includes('disk is full')
+/** Any commit or checkpoint can sync, and the message does not tell a failed sync from another I/O error. */
 const isIoError = (error: unknown) => reasonOf(error).includes('I/O error')
 
 const MAX_LOCK_POLL_MS = 100
@@ -146,9 +147,16 @@ export class SqliteFile {
   // ---- commits and syncs
 
   transaction<Result>(work: () => Result): Result {
+    // An error of `work` is no failed sync, although it can quote an entry that reads like one.
+    let isCommitting = false
     try {
-      return this.#watchingSyncs(() => inTransaction(this.#database, work))
+      return inTransaction(this.#database, () => {
+        const result = work()
+        isCommitting = true
+        return result
+      })
     } catch (error) {
+      if (isCommitting && isIoError(error)) this.#recordFailedSync()
       // SQLite starts its -wal file over only after a commit, so it never does once that file has filled the disk.
       if (isFull(error)) this.#tryToEmptyWal()
       throw error
@@ -208,16 +216,6 @@ export class SqliteFile {
     this.#withPragma('synchronous', level, this.#pragma('synchronous').synchronous, work)
   }
 
-  /** Any commit or checkpoint can sync, and the message does not tell a failed sync from another I/O error. */
-  #watchingSyncs<Result>(work: () => Result): Result {
-    try {
-      return work()
-    } catch (error) {
-      if (isIoError(error)) this.#recordFailedSync()
-      throw error
-    }
-  }
-
   /** The row needs no sync: it matters only for as long as the page cache has pages that the disk lacks. */
   #recordFailedSync(): void {
     failedSyncs.add(this.#path)
@@ -255,7 +253,12 @@ export class SqliteFile {
 
   /** Returns false if another connection is in the way. Does nothing unless the journal mode is WAL. */
   #emptyWal(): boolean {
-    if (this.#watchingSyncs(() => this.#pragma('main.wal_checkpoint(TRUNCATE)')).busy) return false
+    try {
+      if (this.#pragma('main.wal_checkpoint(TRUNCATE)').busy) return false
+    } catch (error) {
+      if (isIoError(error)) this.#recordFailedSync()
+      throw error
+    }
     this.#hasEmptiedWal = true
     return true
   }

@@ -167,6 +167,18 @@ export function fileSuite(connect: (path: string) => Database): void {
     })
   })
 
+  it.each([
+    ['throws', () => expect.fail('disk I/O error')],
+    ['returns a promise', () => Promise.resolve()],
+  ])('records no failed sync if apply() %s for an entry that reads like one', async (_, apply) => {
+    const { wal, open } = await setUp()
+    const database = open()
+    database.exec('CREATE TABLE lines (text)')
+    await wal.append(1, { key: 'disk I/O error' })
+    await expect(readModel(wal, 'lines', { database, tables: ['lines'], apply }).catchUp()).rejects.toThrow('I/O error')
+    expect(ask(database, 'SELECT group_concat(name) FROM walrus_position')).toBe('lines')
+  })
+
   it("can be created in the caller's transaction, and stops if that is rolled back", async () => {
     const { wal, open, append } = await setUp()
     const database = open()
