@@ -8,10 +8,9 @@ type Statement = ReturnType<Database['prepare']>
 /** `tables` is a JSON array. */
 type Row = { position: string | null; tables: string; key_prefix: string }
 
-/** Builds from before the names read a column `prefix` here. They fail without it, instead of taking another's position. */
 const CREATE_TABLE =
   'CREATE TABLE IF NOT EXISTS walrus_position (name TEXT PRIMARY KEY, tables TEXT NOT NULL, key_prefix TEXT NOT NULL, position TEXT)'
-const INTO = 'INTO main.walrus_position (name, tables, key_prefix, position)'
+const REPLACE_ROW = 'REPLACE INTO main.walrus_position (name, tables, key_prefix, position) VALUES (?, ?, ?, NULL)'
 
 const CHANGING = 'walrus-wal/docs/guides/projections.md#changing-a-read-model'
 
@@ -44,7 +43,7 @@ export class PositionRow {
     this.#keyPrefix = keyPrefix
 
     fromDriver(database.exec(CREATE_TABLE))
-    this.#refuseUnnamed()
+    this.#assertKnownColumns()
     // A driver that binds only its first argument would update no row if the name were a parameter.
     this.#update = database.prepare(`UPDATE main.walrus_position SET position = ? WHERE name = ${quote(name)}`)
     this.#select = database.prepare('SELECT position, tables, key_prefix FROM main.walrus_position WHERE name = ?')
@@ -83,7 +82,7 @@ export class PositionRow {
   }
 
   #store(): void {
-    const replace = this.#database.prepare(`REPLACE ${INTO} VALUES (?, ?, ?, NULL)`)
+    const replace = this.#database.prepare(REPLACE_ROW)
     fromDriver(replace.run(this.#name, this.#tablesJson, this.#keyPrefix))
   }
 
@@ -169,21 +168,9 @@ export class PositionRow {
     return this.#mismatch(`${problem} ${condition}, run: ${update}`)
   }
 
-  /** Only a person knows which tables that position has built. */
-  #refuseUnnamed(): void {
+  #assertKnownColumns(): void {
     const sql = "SELECT name FROM sqlite_master WHERE name = 'walrus_position' AND sql NOT LIKE '%key_prefix%'"
-    if (!firstRow(this.#database, sql)) return
-
-    const copy = `INSERT ${INTO} SELECT ${quote(this.#name)}, ${quote(this.#tablesJson)}, prefix, position FROM walrus_old`
-    const upgrade = `BEGIN; ALTER TABLE walrus_position RENAME TO walrus_old; ${CREATE_TABLE}; ${copy}; DROP TABLE walrus_old; COMMIT;`
-    const unfilled = this.#tables.filter(table => this.#isMissing(table) || !this.#hasRows(table))
-    const caution =
-      unfilled.length === 0
-        ? ''
-        : ` There are no rows in ${JSON.stringify(unfilled)}. A new table would lack the earlier entries, so first upgrade the old read model alone, with its old tables.`
-    throw this.#mismatch(
-      `has found a position without a name, from an earlier build.${caution} Only if that build has applied its entries to all of ${this.#tablesJson}, run: ${upgrade}`,
-    )
+    if (firstRow(this.#database, sql)) throw this.#mismatch('has found a table walrus_position with unknown columns.')
   }
 
   #rebuildAdvice(ifPossible: string): string {

@@ -141,13 +141,10 @@ export function namesSuite(connect: (path: string) => Database): void {
     expect(await refusal('one', [], { tables: [table] })).toContain('not one of your tables')
   })
 
-  it('continues the database of an earlier build after the SQL that it prints', async () => {
-    const { wal, database, build, refusal } = await setUp()
-    database.exec(`CREATE TABLE a (n); INSERT INTO a VALUES (1), (1);
-      CREATE TABLE walrus_position AS SELECT 1 AS id, '${await wal.entryId(2)}' AS position, '' AS prefix`)
-    expect(await refusal('one', ['a', 'b'])).toContain('no rows in ["b"]')
-    database.exec(SQL.exec(await refusal('one', ['a']))![1]!)
-    expect([await build('one', ['a']), await build('two', ['b'])]).toEqual([[3], [3]])
+  it('refuses a table of positions with other columns', async () => {
+    const { database, refusal } = await setUp()
+    database.exec('CREATE TABLE walrus_position (id, position, prefix)')
+    expect(await refusal('one', ['a'])).toContain('unknown columns')
   })
 
   it('gives an empty view a position from which a read skips no deleted entry', async () => {
