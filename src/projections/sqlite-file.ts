@@ -227,6 +227,24 @@ export class SqliteFile {
     }
   }
 
+  /**
+   * ANALYZE copies indexed values to sqlite_stat4, where they outlive their rows. All samples go, because SQLite can leave
+   * copies behind in a page that it keeps. Resolves to false if the write lock is taken for the whole busy timeout.
+   */
+  async deleteIndexSamples(): Promise<boolean> {
+    const database = this.#database
+    try {
+      await this.whenUnlocked(() => {
+        if (firstRow(database, "SELECT 1 FROM sqlite_master WHERE name = 'sqlite_stat4'"))
+          this.transaction(() => database.exec('DELETE FROM main.sqlite_stat4'))
+      })
+      return true
+    } catch (error) {
+      if (isLocked(error)) return false
+      throw error
+    }
+  }
+
   // ---- the -wal file
 
   /** Undefined if there is no such file. The database is on the real disk, whichever FileSystem the log has. */

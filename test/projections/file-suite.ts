@@ -307,6 +307,22 @@ export function fileSuite(connect: (path: string) => Database): void {
     await walError(define(), 'WAL_UNSUPPORTED')
   })
 
+  it('erases the values that ANALYZE has sampled from an index', async () => {
+    const { wal, path, open } = await setUp()
+    const database = open()
+    database.exec('CREATE TABLE orders (email); CREATE INDEX by_email ON orders (email)')
+    const model = readModel(wal, 'orders', {
+      database,
+      tables: ['orders'],
+      apply: ({ key }) => database.prepare('INSERT INTO orders VALUES (?)').run(key!),
+      onDelete: key => database.prepare('DELETE FROM orders WHERE email = ?').run(key),
+    })
+    await wal.appendEntries(['ada@', 'bob@'].map(key => ({ key, data: 1 }))).then(model.catchUp)
+    database.exec('ANALYZE') // Only better-sqlite3 takes samples.
+    await wal.deleteKey('ada@', 0).then(model.compact)
+    expect(['ada@', 'bob@'].map(key => fs.readFileSync(path).includes(key))).toEqual([false, true])
+  })
+
   describe('the -wal file', () => {
     it.each(['BEGIN IMMEDIATE', LONG_QUERY])('is emptied by compact() after "%s", while appends go on', async lock => {
       const { wal, open, append } = await setUp()
