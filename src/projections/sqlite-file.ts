@@ -15,7 +15,13 @@ const isFull = (error: unknown) => reasonOf(error).includes('disk is full')
 /** Any commit or checkpoint can sync, and the message does not tell a failed sync from another I/O error. */
 const isIoError = (error: unknown) => reasonOf(error).includes('I/O error')
 
-const MAX_LOCK_POLL_MS = 100
+/**
+ * SQLite has no queue for its write lock, so a rebuild that takes it again at once would starve other processes. After each
+ * time slice in transactions, the lock therefore stays free for longer than a waiting read model sleeps.
+ */
+const LOCK_GAP_MS = 5
+const LOCK_POLL_MS = 3
+const EMPTY_WAL_POLL_MS = 100
 
 /** By default, SQLite starts its -wal file over after about 4 MiB. On a full disk, the view needs that room to go on. */
 const USUAL_WAL_BYTES = 5 << 20
@@ -29,6 +35,10 @@ const failedSyncs = /* @__PURE__ */ new Set<string>()
 
 /** By log and by connection. */
 const lastTurns = /* @__PURE__ */ new WeakMap<object, Promise<unknown>>()
+
+/** By path: the time in transactions since the last gap, and the gap that is in progress. */
+const lockedMs = /* @__PURE__ */ new Map<string, number>()
+const lockGaps = /* @__PURE__ */ new Map<string, Promise<unknown>>()
 
 /** The database of a read model as a file: its locks, its syncs and the size of its -wal file. */
 export class SqliteFile {
@@ -107,17 +117,37 @@ export class SqliteFile {
    */
   async whenUnlocked<Result>(work: () => Result): Promise<Result> {
     let deadline: number | undefined
-    for (let delayMs = 1; ; delayMs = Math.min(2 * delayMs, MAX_LOCK_POLL_MS)) {
+    for (;;) {
       await this.#ownTurn()
+      if (lockGaps.has(this.#path)) {
+        await lockGaps.get(this.#path)
+        continue
+      }
+
       try {
-        return this.#waitingAtMost(0, work)
+        return this.#sharingLock(() => this.#waitingAtMost(0, work))
       } catch (error) {
         if (!isLocked(error)) throw error
         deadline ??= systemClock.monotonic() + this.#busyTimeoutMs
         if (systemClock.monotonic() >= deadline) throw error
       }
-      await sleep(delayMs)
+      await sleep(LOCK_POLL_MS)
     }
+  }
+
+  /** Runs `work`, and starts a gap if one is due. A connection without a busy timeout does not share its file. */
+  #sharingLock<Result>(work: () => Result): Result {
+    const path = this.#path
+    const startedAt = systemClock.monotonic()
+    const result = work()
+    const totalMs = (lockedMs.get(path) ?? 0) + systemClock.monotonic() - startedAt
+    const isDue = totalMs >= TIME_SLICE_MS
+    lockedMs.set(path, isDue ? 0 : totalMs)
+    if (isDue && path && this.#busyTimeoutMs > 0) {
+      const gap = sleep(LOCK_GAP_MS).then(() => lockGaps.delete(path))
+      lockGaps.set(path, gap)
+    }
+    return result
   }
 
   /** With a rollback journal, a writer locks out queries too. */
@@ -177,7 +207,8 @@ export class SqliteFile {
   sync(write: () => void): void {
     const database = this.#database
     const hasFailed =
-      failedSyncs.has(this.#path) || firstRow(database, `SELECT 1 FROM main.walrus_position WHERE name = ${FAILED_SYNC}`)
+      failedSyncs.has(this.#path) ||
+      firstRow(database, `SELECT 1 FROM main.walrus_position WHERE name = ${FAILED_SYNC}`)
 
     // EXTRA equals FULL in WAL mode. A rollback journal needs it, or the journal can return and undo the commit.
     this.#withSynchronous('EXTRA', () => {
@@ -261,7 +292,7 @@ export class SqliteFile {
       const deadline = systemClock.monotonic() + this.#busyTimeoutMs
       while (!this.#waitingAtMost(TIME_SLICE_MS, () => this.#emptyWal())) {
         if (systemClock.monotonic() >= deadline) return false
-        await sleep(MAX_LOCK_POLL_MS)
+        await sleep(EMPTY_WAL_POLL_MS)
       }
       return true
     })

@@ -100,7 +100,7 @@ export class SqliteTables<T> {
   /** Removes the copies that SQLite keeps of deleted rows. */
   async compact(): Promise<void> {
     const areSamplesDone = this.#options.onDelete === undefined || (await this.file.deleteIndexSamples())
-    if (areSamplesDone && await this.file.emptyWalWhenFree()) return
+    if (areSamplesDone && (await this.file.emptyWalWhenFree())) return
     const message =
       "compact() cannot empty SQLite's write-ahead log, because another connection has a query or a transaction open. Deleted rows may still be on disk. Call it again once that has ended."
     throw new WalError('WAL_TIMEOUT', message)

@@ -255,15 +255,33 @@ export function fileSuite(connect: (path: string) => Database): void {
     })
   })
 
-  it.each(['fts5(t)', "fts5(t, content='')", "fts5(t, content='', columnsize=0)", 'fts3(t)', "FTS4(t, content='')"])('takes only an empty %s', async module => {
+  it.each(['fts5(t)', "fts5(t, content='')", "fts5(t, content='', columnsize=0)", 'fts3(t)', "FTS4(t, content='')"])(
+    'takes only an empty %s',
+    async module => {
+      const { wal, open, append } = await setUp()
+      const database = open()
+      database.exec(`CREATE VIRTUAL TABLE search USING ${module}`)
+      const apply = () => database.exec("INSERT INTO search (rowid, t) VALUES (1, 'tea')")
+      const define = () => readModel(wal, 'search', { database, tables: ['search'], apply })
+      await append().then(define().catchUp)
+      database.exec('DROP TABLE walrus_position')
+      expect(define).toThrow('has rows')
+    },
+  )
+
+  it('leaves the lock free after each time slice, for longer than a waiting read model sleeps', async () => {
     const { wal, open, append } = await setUp()
     const database = open()
-    database.exec(`CREATE VIRTUAL TABLE search USING ${module}`)
-    const apply = () => database.exec("INSERT INTO search (rowid, t) VALUES (1, 'tea')")
-    const define = () => readModel(wal, 'search', { database, tables: ['search'], apply })
-    await append().then(define().catchUp)
-    database.exec('DROP TABLE walrus_position')
-    expect(define).toThrow('has rows')
+    database.exec('PRAGMA busy_timeout = 40000; CREATE TABLE rebuilt (n)')
+    const events: string[] = []
+    function apply() {
+      events.push('transaction')
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 55)
+      setTimeout(() => events.push('waiter'), 3)
+    }
+    await Promise.all([append(), append(), append()])
+    await readModel(wal, 'rebuilt', { database, tables: ['rebuilt'], apply }).catchUp()
+    expect(events.slice(0, 5)).toEqual(['transaction', 'waiter', 'transaction', 'waiter', 'transaction'])
   })
 
   it('neither locks nor checkpoints an attached database', async () => {
