@@ -1,0 +1,146 @@
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { DatabaseSync } from 'node:sqlite'
+import { pipeline } from 'node:stream/promises'
+import { beforeAll, expect, it, onTestFinished } from 'vitest'
+import { health, json, openWal, readModel, type Wal } from '../../src/index.js'
+import { openJetStreamWal } from '../../src/jetstream/index.js'
+import { runNode } from '../helpers/process.js'
+import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { walError } from '../helpers/waiting.js'
+import { uniqueName } from '../jetstream/helpers.js'
+import { oneServer } from '../jetstream/one-server.js'
+import { range } from '../system/contract/fixture.js'
+import { workingDirectory } from './harness.js'
+
+const nats = oneServer()
+beforeAll(assertBuildIsFresh)
+
+const encoding = json()
+const upload = (wal: Wal<unknown>, count: number) =>
+  pipeline(
+    range(1, count).map(n => `${n}`.repeat(5000)),
+    wal.writable({ producer: { id: 'upload' } }),
+  )
+
+/** Catches a view up, and returns the indexes that it has applied. */
+async function applied(wal: Wal<unknown>, file: string, name: string) {
+  const database = new DatabaseSync(file)
+  try {
+    database.exec(`PRAGMA journal_mode = WAL; CREATE TABLE IF NOT EXISTS ${name} (entry)`)
+    const add = database.prepare(`INSERT INTO ${name} VALUES (?)`)
+    await readModel(wal, name, { database, tables: [name], apply: ({ index }) => add.run(index) }).catchUp()
+    return database.prepare(`SELECT entry FROM ${name}`).all().flatMap(Object.values)
+  } finally {
+    database.close()
+  }
+}
+
+/** A log of 101 entries, with the view 'behind' at 40, the consumer 'mail' at 70, and the view 'level' at the end. */
+async function application() {
+  const [cwd, name] = [workingDirectory(), uniqueName()]
+  const file = join(cwd, 'views.db')
+  const source = await openWal(join(cwd, 'log'), { encoding })
+  onTestFinished(() => source.close())
+  await upload(source, 40)
+  await applied(source, file, 'behind')
+  await upload(source, 100)
+  await source.append('tea', { key: 'request-7', expectedVersion: 0 })
+  await applied(source, file, 'level')
+  await using mail = source.consumer('mail')
+  await mail.checkpoint(70)
+
+  async function move({ views = [] as string[], preload = '' } = {}) {
+    const flags = ['--experimental-strip-types', '--import', `data:text/javascript,${encodeURIComponent(preload)}`]
+    const args = [fromRoot('examples', 'three-hosts/move.ts'), `127.0.0.1:${nats.server.port}`, 'log', name, 'views.db']
+    const outcome = await runNode([...flags, ...args, ...views], { cwd, timeoutMs: 60_000 })
+    return { ...outcome, file: join(cwd, /moved-\S+/.exec(outcome.output)?.[0] ?? '') }
+  }
+  const openCopy = () => openJetStreamWal(nats.nc, name, { encoding, durability: 'disk', createIfMissing: false })
+  return { source, file, move, openCopy }
+}
+
+async function expectCompleteMove({ move, openCopy }: Awaited<ReturnType<typeof application>>) {
+  const { ended, output, file } = await move()
+  expect(ended, output).toBe(0)
+
+  await using copy = await openCopy()
+  await walError(copy.append('tea', { key: 'request-7', expectedVersion: 0 }), 'WAL_WRONG_EXPECTED_VERSION')
+  await upload(copy, 102)
+  for (const view of ['behind', 'level']) expect(await applied(copy, file, view)).toEqual(range(1, 103))
+  expect(copy.consumers()).toMatchObject([{ name: 'mail', checkpointIndex: 70 }])
+  expect(health(copy).reasons).toEqual([])
+}
+
+const refusal = (text: string) => ({ ended: 1, output: expect.stringContaining(text) })
+
+it.for([1, 20, 41])('moves the keys, producers, consumers and views of a log that starts at %i', async firstIndex => {
+  const app = await application()
+  await app.source.truncateBefore(firstIndex)
+  await app.source.close()
+  const original = readFileSync(app.file)
+  await expectCompleteMove(app)
+  expect(readFileSync(app.file).equals(original)).toBe(true)
+})
+
+it('moves a log whose entries have all been deleted, once the view that lacks some is left out', async () => {
+  const { source, move, openCopy } = await application()
+  await source.deleteConsumer('mail')
+  await source.truncateBefore(102)
+  await source.close()
+  expect(await move()).toMatchObject(refusal("The view 'behind' cannot continue"))
+  const { ended, output, file } = await move({ views: ['level'] })
+  expect(ended, output).toBe(0)
+
+  await using copy = await openCopy()
+  await upload(copy, 101)
+  expect(await applied(copy, file, 'level')).toEqual(range(1, 102))
+  await walError(applied(copy, file, 'behind'), 'WAL_TRUNCATED')
+})
+
+it('can be repeated after a kill during the copy, a kill between two views, and a success', async () => {
+  const app = await application()
+  await app.source.truncateBefore(20)
+  await app.source.close()
+  const killAtCall = (module: string, method: string, condition: string) => `
+    const { prototype } = ${module}
+    const original = prototype.${method}
+    prototype.${method} = function (...args) {
+      if (${condition}) process.kill(process.pid, 'SIGKILL')
+      return original.apply(this, args)
+    }`
+  for (const preload of [
+    killAtCall("(await import('node:net')).Socket", 'write', 'this.bytesWritten > 100_000'),
+    killAtCall("(await import('node:sqlite')).StatementSync", 'run', "args[1] === 'level'"),
+  ])
+    expect(await app.move({ preload })).toMatchObject({ ended: 'SIGKILL' })
+  expect(await app.move()).toMatchObject({ ended: 0 })
+  await expectCompleteMove(app)
+})
+
+it('refuses a view whose entries were replaced, before it copies anything', async () => {
+  const { source, move, openCopy } = await application()
+  await source.truncateAfter(100)
+  await source.append('milk')
+  await source.close()
+  expect(await move()).toMatchObject(refusal("The view 'level' cannot continue"))
+  await walError(openCopy(), 'WAL_NOT_FOUND')
+})
+
+it('refuses a log, a database or a destination that is in use', async () => {
+  const { source, file, move, openCopy } = await application()
+  expect(await move()).toMatchObject(refusal('WAL_LOCKED'))
+  await source.close()
+
+  const reader = new DatabaseSync(file)
+  reader.exec('SELECT * FROM level')
+  expect(await move()).toMatchObject(refusal('database is locked'))
+  reader.close()
+
+  await move()
+  const host = await openCopy()
+  expect(await move()).toMatchObject(refusal('WAL_LOCKED'))
+  await host.append('milk')
+  await host.close()
+  expect(await move()).toMatchObject(refusal('WAL_MISMATCH'))
+})
