@@ -1,0 +1,76 @@
+// The README's application behind HTTP, for one writer and its standbys. `npm run cluster` runs three of them.
+// Arguments: a port, and the addresses of the NATS servers. A public server also needs the limits of the recipe in
+// docs/guides/exactly-once-ingestion.md#from-an-upload.
+//
+//   PUT /uploads/ID   stores NDJSON of any size. After a failure, send all of it again.
+//   GET /totals       returns both views.
+//   GET /health       tells a load balancer that this host is the writer.
+import { createServer, type IncomingMessage } from 'node:http'
+import { DatabaseSync } from 'node:sqlite'
+import { pipeline } from 'node:stream/promises'
+import { connect } from '@nats-io/transport-node'
+import { BehaviorSubject, filter, firstValueFrom } from 'rxjs'
+import { json, readModel } from 'walrus-wal'
+import { openJetStreamWal } from 'walrus-wal/jetstream'
+import { observe } from 'walrus-wal/rxjs'
+import { z } from 'zod'
+
+const [port, ...servers] = process.argv.slice(2)
+const encoding = json({ schema: z.looseObject({ item: z.string() }) })
+
+function exit(error: unknown): never {
+  console.error(String(error))
+  process.exit(1) // A supervisor restarts this process as a standby.
+}
+
+// These lines replace openWal(). A standby waits here until it becomes the writer.
+const failover = { pingInterval: 1000, timeout: 2000, maxReconnectAttempts: -1, waitOnFirstConnect: true }
+const connection = await connect({ servers, ...failover })
+const standby = { takeOver: false, lockTimeoutMs: Infinity, requestTimeoutMs: 2000 }
+const wal = await openJetStreamWal(connection, 'sales', { encoding, durability: 'disk', ...standby })
+wal.once('fail', exit)
+
+const sold = new Map<string, number>()
+const applied = new BehaviorSubject(0)
+observe(wal, { from: 1 }).subscribe(({ index, data }) => {
+  sold.set(data.item, (sold.get(data.item) ?? 0) + 1)
+  applied.next(index)
+})
+
+const database = new DatabaseSync('views.db', { timeout: 10_000 })
+database.exec(`PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
+  CREATE TABLE IF NOT EXISTS totals (item TEXT PRIMARY KEY, sold INTEGER)`)
+const add = database.prepare('INSERT INTO totals VALUES (?, 1) ON CONFLICT DO UPDATE SET sold = sold + 1')
+const totals = readModel(wal, 'totals-1', { database, tables: ['totals'], apply: ({ data }) => add.run(data.item) })
+totals.run().catch(exit)
+
+async function upload(request: IncomingMessage, id: string): Promise<void> {
+  const sink = wal.writable({ input: 'lines', unterminated: 'error', maxLineBytes: 65_536, producer: { id } })
+  request.setTimeout(30_000) // A stalled upload would keep its retry from using the producer.
+  await pipeline(request.iterator({ destroyOnReturn: false }), sink)
+}
+
+async function readTotals() {
+  await totals.catchUp()
+  const target = wal.committedIndex
+  await firstValueFrom(applied.pipe(filter(index => index >= target)))
+  return { sqlite: database.prepare('SELECT item, sold FROM totals').all().map(Object.values), rxjs: [...sold] }
+}
+
+const STATUSES: Record<string, number> = { WAL_INVALID_ENTRY: 400, WAL_ENTRY_TOO_LARGE: 413, WAL_MISMATCH: 422 }
+
+createServer(async (request, response) => {
+  try {
+    if (request.url === '/health') return response.end()
+    if (request.url === '/totals') return response.end(JSON.stringify(await readTotals()))
+
+    const id = /^PUT \/uploads\/([\w-]{1,64})$/.exec(`${request.method} ${request.url}`)?.[1]
+    if (id === undefined) return response.writeHead(404).end()
+    await upload(request, id)
+    return response.end()
+  } catch (error) {
+    request.resume() // Discard the rest of the body, so that the client gets to read the answer.
+    const { code } = Object(error)
+    return response.writeHead(STATUSES[code] ?? 503).end(code)
+  }
+}).listen(Number(port), '127.0.0.1')

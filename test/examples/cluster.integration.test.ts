@@ -1,0 +1,53 @@
+// `npm run cluster`, which runs 'three-hosts/sales.ts'.
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { readdirSync } from 'node:fs'
+import { beforeAll, expect, it, onTestFinished } from 'vitest'
+import { requireTools } from '../helpers/machine.js'
+import { assertBuildIsFresh, projectRoot } from '../helpers/project.js'
+import { eventually } from '../jetstream/helpers.js'
+import { workingDirectory } from './harness.js'
+
+beforeAll(() => {
+  assertBuildIsFresh()
+  requireTools('nats-server')
+})
+
+function startScript(variables: object = {}) {
+  const temporary = workingDirectory()
+  const env = { ...process.env, TMPDIR: temporary, ...variables }
+  const child = spawn(process.execPath, ['scripts/cluster.mjs'], { cwd: projectRoot, env, detached: true })
+  // Every server and host inherits stderr, so 'close' also proves that none of them is left.
+  const ended = once(child, 'close').then(([code]) => ({ code, leftFiles: readdirSync(temporary) }))
+  onTestFinished(async () => {
+    child.kill()
+    await ended
+  })
+
+  const script = { pid: child.pid!, output: '', ended }
+  for (const stream of [child.stdout, child.stderr]) stream.on('data', text => (script.output += text))
+  return script
+}
+
+it('kills the writer and the NATS leader, checks the views, and cleans up', { timeout: 240_000 }, async () => {
+  const script = startScript()
+  expect(await script.ended, script.output).toEqual({ code: 0, leftFiles: [] })
+  expect(script.output).toMatch(/Killed the writer.*paused for \d.*Killed the NATS leader.*paused for \d/s)
+  expect(script.output).toContain('match the input: 20002 sales')
+})
+
+it.for([
+  { name: 'Ctrl-C', stop: (pid: number) => process.kill(-pid, 'SIGINT'), code: 130 },
+  { name: 'a SIGTERM that its children do not get', stop: (pid: number) => process.kill(pid), code: 143 },
+])('cleans up after $name', async ({ stop, code }) => {
+  const script = startScript()
+  await eventually(() => script.output.includes('Piping'))
+  stop(script.pid)
+  expect(await script.ended, script.output).toEqual({ code, leftFiles: [] })
+})
+
+it('says how to install a missing nats-server', async () => {
+  const script = startScript({ PATH: workingDirectory() })
+  expect(await script.ended).toEqual({ code: 1, leftFiles: [] })
+  expect(script.output).toContain('brew install nats-server')
+})
