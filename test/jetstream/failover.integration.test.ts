@@ -100,7 +100,7 @@ if (IS_SOAK)
 const APPEND_LOOP = `
 for (let n = 0; ; n++) {
   const data = process.pid + ':' + n
-  console.log(await payments.append(data, { key: 'k' }), data)
+  console.log(await wal.append(data, { key: 'k' }), data)
   await new Promise(resolve => setTimeout(resolve, 50))
 }`
 
@@ -112,13 +112,13 @@ if (IS_SOAK)
     onTestFinished(() => cluster.remove())
     const networks = cluster.networks!
     const setup = await cluster.connect()
-    await (await openJetStreamWal(setup, 'payments', { encoding: json(), durability: 'disk' })).close()
+    await (await openJetStreamWal(setup, 'sales', { encoding: json(), durability: 'disk' })).close()
     // The worst case: both hosts are connected to the stream's leader. They learn of the other servers from it.
-    const leader = await findLeader(setup, 'WAL_payments')
+    const leader = await findLeader(setup, 'WAL_sales')
     await setup.close()
-    const code = extractProgram('standby.mjs')
+    const code = extractProgram('Change how you open the log')
       .replace(/const servers = .*/, `const servers = '127.0.0.1:${4222 + cluster.names.indexOf(leader)}'`)
-      .replace(/await payments\.consumer.*/, `payments.consumer('ledger').run(() => {})${APPEND_LOOP}`)
+      .concat(`wal.consumer('ledger').run(() => {})${APPEND_LOOP}`)
     const start = (host: string) => new Program(cluster.rewriteAddresses(code), networks.commandPrefix(host))
     const writer = start('w1')
     await eventually(() => writer.lines.length > 0)
@@ -137,7 +137,7 @@ if (IS_SOAK)
 
     await Promise.all([writer.kill(), standby.kill()])
     const connection = await cluster.connect(cluster.names.find(name => name !== leader))
-    const log = await followJetStreamWal(connection, 'payments', { encoding: json() })
+    const log = await followJetStreamWal(connection, 'sales', { encoding: json() })
     const stored = (await log.replay().toArray()).map(({ index, data }) => `${index} ${data}`)
     await log.close()
     expect(stored).toEqual(expect.arrayContaining(acknowledged()))

@@ -6,11 +6,13 @@ import { killProcess } from './server.js'
 
 export const page = readFileSync(fromRoot('docs/guides/jetstream.md'), 'utf8')
 
-/** Extracts the code block that follows a file name in the guide. */
-export function extractProgram(name: string): string {
-  const code = page.split(`\`${name}\``)[1]?.match(/```ts no-run\n(.*?)```/s)?.[1]
-  if (code === undefined) throw new Error(`docs/guides/jetstream.md has no program ${name}`)
-  return code
+const reference = readFileSync(fromRoot('docs/reference/jetstream.md'), 'utf8')
+
+/** Extracts the code block that follows a heading of the guide or the reference, as JavaScript. */
+export function extractProgram(heading: string): string {
+  const code = (page + reference).split(`\n## ${heading}\n`)[1]?.match(/```ts no-run\n(.*?)```/s)?.[1]
+  if (code === undefined) throw new Error(`The JetStream pages have no program under '${heading}'`)
+  return code.replaceAll(': string', '')
 }
 
 /** A child process that is killed when the test ends. */
@@ -31,6 +33,10 @@ export class Program {
   /** The complete lines printed so far. */
   get lines(): string[] {
     return this.#output.split('\n').slice(0, -1)
+  }
+
+  get pid(): number {
+    return this.#child.pid!
   }
 
   kill(): Promise<void> {
