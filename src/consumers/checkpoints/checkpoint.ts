@@ -443,7 +443,7 @@ export class Checkpoint {
 }
 
 export function foreignCheckpointError(location: string): WalError {
-  const message = `The checkpoint in ${location} belongs to another log. Use another consumer name or directory, or call seek() to choose where the consumer resumes.`
+  const message = `The checkpoint in ${location} belongs to another log. Use another consumer name, or call seek() to choose where the consumer resumes.`
   return new WalError('WAL_MISMATCH', message)
 }
 
