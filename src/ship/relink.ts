@@ -1,7 +1,6 @@
 import { randomBytes } from 'node:crypto'
 import { dirname } from 'node:path'
 import type { Format } from '../codec/record/format.js'
-import { WalError } from '../core/errors.js'
 import { renameFile } from '../file-system/rename.js'
 import type { File, FileSystem } from '../file-system/types.js'
 import { readSegmentFile } from '../segments/catalog/load.js'
@@ -14,15 +13,11 @@ import { copyCommits } from '../segments/recovery/tail.js'
 import { publishSegment } from '../segments/writing/publish.js'
 import { withClosing } from '../util/promises.js'
 
-/** Scans a downloaded segment file, which must have the entries up to `lastIndex`. */
-export async function scanDownload(fs: FileSystem, format: Format, path: string, lastIndex: number) {
+/** Scans a downloaded and verified segment file for its commits and its end. */
+export async function scanDownload(fs: FileSystem, format: Format, path: string) {
   const { header, contentStart, fileBytes } = readSegmentFile(fs, path, format)
   const scan = scanSegment(format, header, { contentStart, fileBytes })
   const { end, commits } = await withClosing(await fs.open(path, 'read'), file => runWalkReusingBuffer(file, scan))
-  if (end.lastIndex < lastIndex) {
-    const message = `The archived segment ${header.id} is corrupt after entry ${end.lastIndex}. Restore to that index or earlier.`
-    throw new WalError('WAL_CORRUPT', message, { kind: 'corrupt', firstIndex: end.lastIndex + 1, lastIndex })
-  }
   return { segment: new Segment(header, path, contentStart, end, false), commits }
 }
 
@@ -48,7 +43,7 @@ export async function relink(
   let previous: Segment | undefined
   for (const [i, { path, lastIndex }] of files.entries()) {
     signal?.throwIfAborted()
-    const scanned = await scanDownload(fs, format, path, lastIndex)
+    const scanned = await scanDownload(fs, format, path)
     previous = previous === undefined ? scanned.segment : await rewriteAfter(fs, format, previous, scanned)
     if (i < files.length - 1) await endSegmentAt(fs, format, previous, lastIndex)
   }
@@ -75,7 +70,7 @@ async function rewriteAfter(
   await renameFile(fs, segment.path, original.path)
   let { end } = segment
   const published = await withClosing(await fs.open(original.path, 'read'), async source => {
-    const producers = header.producers && ((await runWalk(source, walkProducerSnapshot(segment))) ?? 'lost')
+    const producers = header.producers && (await runWalk(source, walkProducerSnapshot(segment)))
     const writeContent = async (file: File, contentStart: number) => {
       end = await copyCommits(source, format, original, { copied }, { file, header, contentStart })
       return { publishedEnd: end.offset, publishedLastIndex: end.lastIndex }

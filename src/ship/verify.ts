@@ -1,14 +1,25 @@
+import { allocateMemory } from '../codec/bytes/memory.js'
 import { checkArgument, checkOptions, rules } from '../core/validate.js'
+import type { Walk } from '../segments/reading/window.js'
 import { systemClock } from '../util/clock.js'
-import { Archive, archiveRules, hasEntries, storeRule } from './archive.js'
-import { type Loss, lossesInPlan, planRestore, unrepairedLosses } from './plan.js'
+import {
+  Archive,
+  archiveRules,
+  hasEntries,
+  type LocatedExtent,
+  type ObjectRef,
+  objectsOf,
+  storeRule,
+} from './archive.js'
+import { checkSegment } from './intact.js'
+import { type Loss, lossesInPlan, type PlannedSegment, planRestore, unrepairedLosses } from './plan.js'
 import type { ArchiveStore } from './store.js'
 import { prefetch, wrapStoreError } from './store-client.js'
 import type { ArchiveFinding, ArchiveReport, VerifyArchiveOptions } from './types.js'
 
 /**
- * Checks that the retained objects are present and intact and that the newest state is complete. Changes nothing and is
- * safe to run beside a shipper.
+ * Checks that the retained objects are present and intact and that the newest state is complete. With `full`, it passes
+ * only if a restore of that state would give an intact log. Changes nothing and is safe to run beside a shipper.
  *
  * @throws `WAL_NOT_FOUND` if nothing was shipped, `WAL_CORRUPT` if no restore point is readable, `WAL_MISMATCH` for a
  * wrong key, `WAL_IO`
@@ -20,8 +31,34 @@ export async function verifyArchive(store: ArchiveStore, options: VerifyArchiveO
   try {
     await archive.refresh()
     const { lastSequence } = archive
-    const totals = await readObjects(archive, options)
-    return { ...(await archive.withRetry(() => summarize(archive, lastSequence))), ...totals }
+    const objects = archive.objects.length
+    const bytes = archive.objects.reduce((sum, object) => sum + object.bytes, 0)
+
+    const checked = new Set<string>()
+    const segments = new Set<string>()
+    let done = 0
+    const read: ReadObjects = async function* (list) {
+      const load = async (object: ObjectRef) => ({
+        object,
+        ...(await archive.read(object, options.full ? 'all' : 'metadata')),
+      })
+      for await (const { object, extents, payload } of prefetch(list, archive.concurrency, load)) {
+        for (const { segment } of extents) segments.add(segment.salt)
+        if (!checked.has(object.name)) done = Math.min(bytes, done + object.bytes)
+        checked.add(object.name)
+        options.onProgress?.({ done, total: bytes, unit: 'bytes' })
+        yield payload
+      }
+    }
+
+    const defects = options.full ? await checkNewestState(archive, lastSequence, read) : []
+    // The archive records unreadable objects as holes.
+    await archive.withRetry(async () => {
+      const payloads = read(archive.range(0, lastSequence).filter(({ name }) => !checked.has(name)))
+      while (!(await payloads.next()).done);
+    })
+    const summary = await archive.withRetry(() => summarize(archive, lastSequence, defects))
+    return { ...summary, objects, bytes, segments: segments.size }
   } catch (error) {
     throw wrapStoreError(store, error)
   }
@@ -29,33 +66,71 @@ export async function verifyArchive(store: ArchiveStore, options: VerifyArchiveO
 
 type Totals = Pick<ArchiveReport, 'objects' | 'bytes' | 'segments'>
 
-/** Reads every listed object. The archive records the unreadable ones as holes. */
-async function readObjects(archive: Archive, { full, onProgress }: VerifyArchiveOptions): Promise<Totals> {
-  const { lastSequence } = archive
-  const objects = archive.objects.length
-  const total = archive.objects.reduce((sum, { bytes }) => sum + bytes, 0)
-  const segments = new Set<string>()
+/** Checks objects in order, and yields the payload of each. */
+type ReadObjects = (objects: readonly ObjectRef[]) => AsyncGenerator<Buffer, void>
 
-  // A retry continues after the last object that was read.
-  let next = 0
-  let done = 0
-  await archive.withRetry(async () => {
-    const results = prefetch(archive.range(next, lastSequence), archive.concurrency, async object => ({
-      object,
-      extents: (await archive.read(object, full ? 'all' : 'metadata')).extents,
-    }))
-    for await (const { object, extents } of results) {
-      for (const { segment } of extents) segments.add(segment.salt)
-      next = object.last + 1
-      done = Math.min(total, done + object.bytes)
-      onProgress?.({ done, total, unit: 'bytes' })
+/** Applies the checks of a restore to the newest state, without storing its segments. */
+async function checkNewestState(archive: Archive, lastSequence: number, read: ReadObjects): Promise<ArchiveFinding[]> {
+  // By segment salt and end, so that a retry does not download the earlier segments again.
+  const results = new Map<string, ArchiveFinding | undefined>()
+  const keyOf = ({ segment, offset }: PlannedSegment) => `${segment.salt}:${offset}`
+
+  return archive.withRetry(async () => {
+    const plan = await planRestore(archive, await archive.newestPoint(lastSequence))
+    if (plan.missing.length > 0) return [] // Reported by summarize().
+
+    const unchecked = [...plan.segments.entries()].filter(([, planned]) => !results.has(keyOf(planned)))
+    const parts = readExtents(
+      unchecked.flatMap(([, { extents }]) => extents),
+      read,
+    )
+    try {
+      for (const [slot, planned] of unchecked)
+        results.set(keyOf(planned), await walkParts(checkSegment(archive, plan, slot), parts, planned.extents.length))
+    } finally {
+      await parts.return()
     }
+    return plan.segments.flatMap(planned => results.get(keyOf(planned)) ?? [])
   })
-
-  return { objects, bytes: total, segments: segments.size }
 }
 
-async function summarize(archive: Archive, lastSequence: number): Promise<Omit<ArchiveReport, keyof Totals>> {
+/** Yields the bytes of each extent. */
+async function* readExtents(extents: readonly LocatedExtent[], read: ReadObjects): AsyncGenerator<Buffer, void> {
+  let next = 0
+  for await (const payload of read(objectsOf(extents))) {
+    for (const { object } = extents[next]!; extents[next]?.object === object; next++) {
+      const { payloadOffset, start, end } = extents[next]!
+      yield payload.subarray(payloadOffset, payloadOffset + end.offset - start)
+    }
+  }
+}
+
+/** Runs a walk that only moves forward, over the file that consists of the next `count` parts. Consumes them all. */
+async function walkParts<R>(walk: Walk<R>, parts: AsyncGenerator<Buffer, void>, count: number): Promise<R> {
+  let buffered: Buffer = Buffer.alloc(0)
+  let end = 0
+  let remaining = count
+  let step = walk.next()
+  while (!step.done) {
+    const { offset, length } = step.value
+    for (; remaining > 0 && end < offset + length; remaining--) {
+      const part = (await parts.next()).value!
+      buffered = Buffer.concat([buffered, part])
+      end += part.length
+    }
+    buffered = buffered.subarray(offset - (end - buffered.length))
+    const memory = allocateMemory(length)
+    step = walk.next({ ...memory, start: offset, length: buffered.copy(memory.bytes, 0, 0, length) })
+  }
+  for (; remaining > 0; remaining--) await parts.next()
+  return step.value
+}
+
+async function summarize(
+  archive: Archive,
+  lastSequence: number,
+  defects: ArchiveFinding[],
+): Promise<Omit<ArchiveReport, keyof Totals>> {
   const point = await archive.newestPoint(lastSequence)
   const expired = archive.objects[0]!.first > archive.firstSequence
 
@@ -77,6 +152,7 @@ async function summarize(archive: Archive, lastSequence: number): Promise<Omit<A
         message: archive.describe(hole, range),
       }),
     )
+    .concat(defects)
 
   return {
     ok: findings.length === 0,
