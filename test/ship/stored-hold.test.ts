@@ -209,7 +209,7 @@ it('is neither created nor removed by a shipWal() that rejects', async () => {
   expect(wal.consumers()).toMatchObject([{ name, state: 'idle' }])
 })
 
-it('is removed by a promotion, but not by a newer shipper of the same log', async () => {
+it('is removed neither by a promotion nor by a newer shipper of the same log', async () => {
   const { fixture, wal, shipper } = await shippedLog()
   await (await fixture.ship(wal)).close()
   await walError(shipper.close(), 'WAL_FENCED')
@@ -218,7 +218,7 @@ it('is removed by a promotion, but not by a newer shipper of the same log', asyn
   const last = await fixture.ship(wal)
   await fixture.promoted()
   await walError(last.close(), 'WAL_FENCED')
-  expect((await reopen(fixture, wal)).consumers()).toEqual([])
+  expect((await reopen(fixture, wal)).consumers()).toMatchObject([{ name }])
 })
 
 it('holds every entry if it is corrupt, until the next shipper replaces it', async () => {

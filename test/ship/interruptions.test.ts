@@ -1,0 +1,151 @@
+import { describe, expect, it } from 'vitest'
+import { health, type Wal } from '../../src/index.js'
+import { deferred } from '../../src/util/waiters.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
+import { until, walError } from '../helpers/waiting.js'
+import { ArchiveFixture, expectSameLog, fill, shipEach, shippedLog, unreachable } from './fixture.js'
+import { MemoryStore } from './memory-store.js'
+
+/** Starts a shipper whose first request fails. It claims the archive once the clock advances. */
+async function shipWithDelayedClaim(fixture: ArchiveFixture, wal: Wal<string>) {
+  await fixture.timestamp()
+  const store = fixture.connect()
+  store.before = unreachable
+  const shipper = await fixture.ship(wal, {}, store)
+  store.before = undefined
+  return shipper
+}
+
+describe('a delayed claim', () => {
+  it('survives EMFILE at each local read, as does the upload after it', async () => {
+    const { fixture, wal, shipper: first } = await shippedLog()
+    const consumer = wal.consumer('mailer')
+    await shipEach(wal, first, 1)
+    await first.close()
+
+    let nth = 0
+    for (let hasFired = true; hasFired; ) {
+      await consumer.checkpoint(await wal.append('entry'))
+      const shipper = await shipWithDelayedClaim(fixture, wal)
+      const fault = fixture.fs.failNth(++nth, { error: 'EMFILE', filter: ({ kind }) => /open|list/.test(kind) })
+      await fixture.drive(shipper.flush())
+      hasFired = fault.fired > 0
+      fixture.fs.clearFaults()
+      expect((await fixture.restored()).consumers()).toMatchObject([{ checkpointIndex: wal.lastIndex }])
+      await shipper.close()
+    }
+    expect(nth).toBeGreaterThan(5)
+  })
+
+  it.each([false, true])('of a closing shipper does not fence its successor (reopened log: %s)', async reopens => {
+    const fixture = new ArchiveFixture()
+    let wal = await fixture.open()
+    const closing = (await shipWithDelayedClaim(fixture, wal)).close()
+    if (reopens) {
+      await wal.close()
+      wal = await fixture.open({ directory: wal.directory })
+    }
+    const successor = await fixture.ship(wal)
+    await walError(fixture.drive(closing), 'WAL_CLOSED')
+    await shipEach(wal, successor, 1)
+  })
+
+  it('of a closing shipper succeeds if it has no successor', async () => {
+    const { fixture, wal, shipper: first } = await shippedLog()
+    await first.close()
+    const shipper = await shipWithDelayedClaim(fixture, wal)
+    await fill(wal, 2)
+    await wal.close()
+    await fixture.drive(shipper.close())
+    expect(await fixture.restore()).toMatchObject({ lastIndex: 2 })
+  })
+
+  it.each([false, true])('accepts a promoted log that was empty (empty segment: %s)', async rotates => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await shipEach(wal, shipper, 2)
+    if (rotates) await wal.rotate()
+    await wal.truncateBefore(3)
+    await shipper.close()
+
+    const promoted = await fixture.promoted()
+    const successor = await shipWithDelayedClaim(fixture, promoted)
+    await fill(promoted, 1)
+    await fixture.drive(successor.flush())
+    await expectSameLog(await fixture.restored(), promoted)
+  })
+})
+
+it.each<[string, (wal: Wal<string>) => Promise<unknown>]>([
+  ['append()', wal => wal.append('c')],
+  ['rotate()', wal => wal.rotate()],
+  ['truncateAfter()', wal => wal.truncateAfter(1)],
+])('restarts after power loss, if an upload ran during any fsync of the first %s', async (_, call) => {
+  for (let nth = 1, hasHung = true; hasHung; nth++) {
+    const fixture = new ArchiveFixture()
+    const first = await fixture.open({ directory: '/log' })
+    await fill(first, 2)
+    await (await fixture.ship(first)).close()
+    await first.close()
+    const wal = await fixture.open({ directory: '/log' })
+
+    const [hung, released] = [deferred<boolean>(), deferred<void>()]
+    let syncs = 0
+    fixture.fs.slow = ({ kind, path }) => {
+      if (!kind.startsWith('sync') || path.includes('consumers') || ++syncs !== nth) return undefined
+      hung.resolve(true)
+      return released.promise
+    }
+    hasHung = await Promise.race([hung.promise, call(wal).then(() => false)])
+    fixture.fs.slow = undefined
+    // A new shipper lists the directory, and so also sees a segment that the manifest does not name yet.
+    await fixture.ship(wal)
+    const [disk, bucket] = [fixture.fs.crashImage({ seed: 0 }), new MemoryStore(new Map(fixture.store.objects))]
+    released.resolve()
+
+    const restarted = await fixture.open({ directory: '/log' }, disk)
+    await fixture.ship(restarted, {}, bucket)
+    await expectSameLog(await fixture.restored({}, bucket), restarted)
+  }
+})
+
+describe('close()', () => {
+  it('ships the unsynced entries of a log that is closing', async () => {
+    const { fixture, wal, shipper } = await shippedLog({ sync: 'never' })
+    await fill(wal, 3)
+    const synced = deferred<void>()
+    fixture.fs.slow = ({ kind }) => (kind === 'sync' ? synced.promise : undefined)
+    fixture.clock.setTimer(synced.resolve, 2000)
+    await fixture.drive(Promise.all([wal.close(), shipper.close({ timeoutMs: Infinity })]))
+    expect(await fixture.restore()).toMatchObject({ lastIndex: 3 })
+  })
+
+  it.each([[['entry']], [[]]])('rejects if a failed log has not synced the batch %j', async batch => {
+    const { fixture, wal, shipper } = await shippedLog({ sync: 'never' })
+    await wal.appendBatch(batch, { producer: { id: 'source', sequence: 1 } })
+    fixture.fs.failNth(1, { filter: ({ kind, path }) => kind === 'sync' && path.endsWith('.wal') })
+    await walError(wal.sync(), 'WAL_FAILED')
+    await walError(shipper.waitForShipped(1), 'WAL_FAILED')
+    await walError(shipper.close(), 'WAL_FAILED')
+  })
+})
+
+it('tells a replaced owner why its log grows, and how to release the hold', async () => {
+  const { logger, lines } = fakeLogger()
+  const { fixture, wal, shipper } = await shippedLog({ logger, retention: { maxSegments: 1 } })
+  const { name } = wal.consumers()[0]!
+  await fixture.promoted()
+  await walError(shipper.flush(), 'WAL_FENCED')
+  expect(health(wal).reasons).toEqual([expect.stringContaining(`deleteConsumer('${name}')`)])
+
+  await fill(wal, 1)
+  await wal.rotate()
+  const warning = () => lines.find(({ message }) => message === 'retention is delayed by a stopped shipper')
+  await until(() => warning() !== undefined)
+  expect(warning()).toMatchObject({ level: 'warn', consumer: name, error: expect.stringContaining('failover') })
+  expect(wal.firstIndex).toBe(1)
+
+  await wal.deleteConsumer(name)
+  await fill(wal, 1)
+  await wal.rotate()
+  await until(() => wal.firstIndex > 1)
+})
