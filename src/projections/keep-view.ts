@@ -1,16 +1,15 @@
 import { RUN_HOOKS, type RunHooks } from '../consumers/delivery/run-hooks.js'
 import type { RunScope } from '../consumers/delivery/run-scope.js'
+import type { OpenConsumer } from '../core/internals.js'
 import type { RunOptions } from '../core/types/consumers.js'
 import type { Entry } from '../core/types/entries.js'
-import type { ReadableWal } from '../core/types/log.js'
 import type { ProjectOptions } from './project-options.js'
 import type { View } from './view.js'
 import { ViewRun } from './view-run.js'
 
-/** Keeps a view current as the consumer `name`. It serves `project()` and a read model, which check their arguments. */
+/** Keeps a view current as a consumer. It serves `project()` and a read model, which check their arguments. */
 export async function keepView<T>(
-  wal: ReadableWal<T>,
-  name: string,
+  openConsumer: OpenConsumer<T>,
   view: View<T>,
   options: Omit<ProjectOptions<T>, 'readPosition' | 'apply'>,
 ): Promise<void> {
@@ -21,7 +20,7 @@ export async function keepView<T>(
 
   let run: ViewRun<T> | undefined
   const reportingFilter = filter && ((entry: Entry<T>) => filter(entry) || run!.reportFiltered(entry))
-  const consumer = wal.consumer(name, { ...consumerOptions, filter: reportingFilter })
+  const consumer = openConsumer({ ...consumerOptions, filter: reportingFilter })
   function followView(scope: RunScope<T>) {
     run = new ViewRun(scope, view, from)
     return run

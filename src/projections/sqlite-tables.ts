@@ -1,3 +1,4 @@
+import { isJetStream } from '../core/capabilities.js'
 import { reasonOf, WalError } from '../core/errors.js'
 import type { WalInternals } from '../core/internals.js'
 import { defaultLogger } from '../core/logger.js'
@@ -12,6 +13,7 @@ import { PositionRow } from './position-row.js'
 import type { ReadModelOptions } from './read-model-options.js'
 import { hasOpenTransaction } from './sqlite-driver.js'
 import { SqliteFile } from './sqlite-file.js'
+import { PARTIAL_BUILD } from './view-errors.js'
 
 /** What has been read, and not applied yet. */
 export interface Backlog<T> {
@@ -28,11 +30,13 @@ export class SqliteTables<T> {
   readonly file: SqliteFile
   readonly #options: ReadModelOptions<T>
   readonly #onDeleteRule: OnDeleteRule
+  readonly #internals: WalInternals
   readonly #row: PositionRow
 
   constructor(internals: WalInternals, name: string, options: ReadModelOptions<T>) {
     this.name = name
     this.#options = options
+    this.#internals = internals
     const problem =
       'A read model may keep the rows of a deleted key. Pass onDelete(key) to readModel(), and delete them there'
     this.#onDeleteRule = new OnDeleteRule(internals, options, problem)
@@ -79,11 +83,19 @@ export class SqliteTables<T> {
       return { ...counts, position }
     })
     if (applied === undefined) return undefined
+    if (expected === undefined) this.#reportPartialBuild()
 
     // Only now, because a COMMIT that has met a lock is repeated with the same backlog.
     backlog.entries.splice(0, applied.entryCount)
     backlog.batchEnds.splice(0, applied.batchCount)
     return applied.position
+  }
+
+  /** On JetStream, no checkpoint tells a new view from a lost file, whose totals would differ from those of other hosts. */
+  #reportPartialBuild(): void {
+    const { log, logger = defaultLogger } = this.#internals
+    if (isJetStream(log) && this.#options.from === 'start' && log.firstIndex > 1)
+      logger.error({ log: log.name, consumer: this.name, firstIndex: log.firstIndex }, PARTIAL_BUILD)
   }
 
   /** Makes every commit so far survive power loss. */
