@@ -98,8 +98,10 @@ export function namesSuite(connect: (path: string) => Database): void {
     const { wal, build } = await setUp()
     await build('one', ['a'])
     await wal.truncateAfter(2).then(() => wal.truncateBefore(2))
-    await expect(build('one', ['a'])).rejects.toThrow("'one' includes entries")
-    await expect(build('two', ['b'])).rejects.toThrow(/'two' needs entry 1.*#adopting-a-filled-table.*from: 'start'/)
+    await expect(build('one', ['a'])).rejects.toThrow("'one' is at entry")
+    await expect(build('two', ['b'])).rejects.toThrow(
+      /'two' needs entry 1.*archive.*#adopting-a-filled-table.*from: 'start'/,
+    )
   })
 
   it.each(['DELETE FROM', 'DROP TABLE'])('counts nothing twice after %s walrus_position', async statement => {

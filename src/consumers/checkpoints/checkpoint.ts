@@ -2,7 +2,7 @@ import type { CheckpointStore, LogHistory, LogReader, Position, StoredFailure } 
 import { isRemoteStore, type RemoteCheckpointStore } from '../../core/backend.js'
 import { settledIndex } from '../../core/capabilities.js'
 import { describeError, invariantViolation, isError, logClosed, WalError } from '../../core/errors.js'
-import { lossAt, positionAt } from '../../core/position.js'
+import { ifCopied, lossAt, positionAt } from '../../core/position.js'
 import type { ConsumerInfo } from '../../core/types/consumers.js'
 import { show } from '../../core/validate.js'
 import { abortable } from '../../util/abort.js'
@@ -100,7 +100,7 @@ export class Checkpoint {
     this.#adopt(record?.position, record?.failure)
 
     this.#loadError = found.kind === 'unusable' ? found.error : undefined
-    if (isForeign) this.#loadError = foreignCheckpointError(this.location)
+    if (isForeign) this.#loadError = foreignCheckpointError(this.location, found.position.index)
     this.#replace = this.#loadError !== undefined
   }
 
@@ -442,9 +442,10 @@ export class Checkpoint {
   }
 }
 
-export function foreignCheckpointError(location: string): WalError {
+/** `index` is given if the consumer is about to resume from that checkpoint. */
+export function foreignCheckpointError(location: string, index?: number): WalError {
   const message = `The checkpoint in ${location} belongs to another log. Use another consumer name, or call seek() to choose where the consumer resumes.`
-  return new WalError('WAL_MISMATCH', message)
+  return new WalError('WAL_MISMATCH', index === undefined ? message : `${message} ${ifCopied(index)}`)
 }
 
 const MESSAGE_LENGTH = 500
