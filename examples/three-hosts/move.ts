@@ -3,6 +3,7 @@
 import { accessSync, copyFileSync, mkdtempSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
+import { parseArgs } from 'node:util'
 import { connect } from '@nats-io/transport-node'
 import { json, openWal, readModel } from 'walrus-wal'
 import { copyWal } from 'walrus-wal/admin'
@@ -13,32 +14,34 @@ const encoding = json()
 
 type View = { name: string; position: string | null }
 
-const [server, directory, name, databaseFile, ...viewNames] = process.argv.slice(2)
-if (!server || !directory || !name) throw new Error('Arguments: NATS_SERVER DIRECTORY LOG_NAME [DATABASE [VIEW...]]')
+const args = parseArgs({ allowPositionals: true, options: { skip: { type: 'string', multiple: true } } })
+const [server, directory, name, ...files] = args.positionals
+if (!server || !directory || !name) throw new Error('Arguments: SERVER DIRECTORY NAME [DATABASE]... [--skip VIEW]...')
 
 // Fails with WAL_LOCKED while the application runs, and keeps it from starting during the copy.
 const source = await openWal(directory, { encoding, createIfMissing: false })
-const database = databaseFile ? lockDatabase(databaseFile) : undefined
-const views = database ? listViews(database) : []
+const databases = files.map(lockDatabase)
+const views = databases.flatMap(listViews)
 for (const view of views) await assertFitsSource(view)
 
 const connection = await connect({ servers: server })
 const options = { encoding, durability: 'disk', takeOver: false, startIndex: source.firstIndex } as const
 const copy = await openJetStreamWal(connection, name, options)
-const { consumers, lostConsumers } = await copyWal(source, copy)
-if (lostConsumers[0]) {
-  const { name, error } = lostConsumers[0]
-  throw new Error(`The consumer '${name}' cannot move. Repair it in ${directory}, and run this again.`, {
-    cause: error,
-  })
-}
-const movedFile = databaseFile && (await copyViews(databaseFile))
+const { lostConsumers } = await copyWal(source, copy)
 
-database?.close()
+// On JetStream, only each host's file knows where a view is. A checkpoint would never advance.
+for (const { name } of views) await copy.deleteConsumer(name)
+const lost = lostConsumers.find(({ name }) => !views.some(view => view.name === name))
+if (lost) throw new Error(`Repair the consumer '${lost.name}' in ${directory}, and run this again. ${lost.error}`)
+
+const report = [`Done: '${name}' ends at entry ${copy.lastIndex}.`]
+for (const { name, checkpointIndex } of copy.consumers()) report.push(`'${name}' continues after ${checkpointIndex}.`)
+for (const file of files) report.push(`On each host, replace ${file} with a copy of ${await copyViews(file)}`)
+
+for (const database of databases) database.close()
 await Promise.all([source.close(), copy.close()])
 await connection.close()
-console.log(`Done: '${name}' ends at entry ${copy.lastIndex}. Its consumers: ${consumers.join(', ') || 'none'}.`)
-if (movedFile) console.log(`Give each host a copy of ${movedFile}`)
+console.log(report.join('\n'))
 
 /** Fails if another program uses the database. Afterwards, the main file holds every transaction, and can be copied. */
 function lockDatabase(file: string): DatabaseSync {
@@ -50,9 +53,7 @@ function lockDatabase(file: string): DatabaseSync {
 
 function listViews(database: DatabaseSync): View[] {
   const all = database.prepare('SELECT name, position FROM walrus_position').all() as View[]
-  const unknown = viewNames.find(name => !all.some(view => view.name === name))
-  if (unknown) throw new Error(`${databaseFile} has no view '${unknown}'.`)
-  return viewNames.length === 0 ? all : all.filter(view => viewNames.includes(view.name))
+  return all.filter(({ name }) => !args.values.skip?.includes(name))
 }
 
 /** A new position would hide that a view belongs to another log, or to entries that a restore has replaced. */
@@ -61,7 +62,7 @@ async function assertFitsSource({ name, position }: View): Promise<void> {
   try {
     for await (const _ of source.replay({ from: { position } })) break
   } catch (cause) {
-    const advice = 'If it is retired or belongs to another log, list the views to move as further arguments.'
+    const advice = `If it is retired or belongs to another log, pass --skip ${name}.`
     throw new Error(`The view '${name}' cannot continue in ${directory}, so nothing was copied. ${advice}`, { cause })
   }
 }
@@ -72,7 +73,8 @@ async function copyViews(file: string): Promise<string> {
 
   const moved = new DatabaseSync(movedFile)
   const update = moved.prepare('UPDATE walrus_position SET position = ? WHERE name = ?')
-  for (const { name, position } of views) if (position !== null) update.run(await positionInCopy(position), name)
+  for (const { name, position } of listViews(moved))
+    if (position !== null) update.run(await positionInCopy(position), name)
   moved.close()
   return movedFile
 }

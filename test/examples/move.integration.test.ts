@@ -50,10 +50,10 @@ async function application() {
   await using mail = source.consumer('mail')
   await mail.checkpoint(70)
 
-  async function move({ views = [] as string[], preload = '' } = {}) {
+  async function move({ more = [] as string[], preload = '' } = {}) {
     const flags = ['--experimental-strip-types', '--import', `data:text/javascript,${encodeURIComponent(preload)}`]
     const args = [fromRoot('examples', 'three-hosts/move.ts'), `127.0.0.1:${nats.server.port}`, 'log', name, 'views.db']
-    const outcome = await runNode([...flags, ...args, ...views], { cwd, timeoutMs: 60_000 })
+    const outcome = await runNode([...flags, ...args, ...more], { cwd, timeoutMs: 60_000 })
     return { ...outcome, file: join(cwd, /moved-\S+/.exec(outcome.output)?.[0] ?? '') }
   }
   const openCopy = () => openJetStreamWal(nats.nc, name, { encoding, durability: 'disk', createIfMissing: false })
@@ -89,13 +89,34 @@ it('moves a log whose entries have all been deleted, once the view that lacks so
   await source.truncateBefore(102)
   await source.close()
   expect(await move()).toMatchObject(refusal("The view 'behind' cannot continue"))
-  const { ended, output, file } = await move({ views: ['level'] })
+  const { ended, output, file } = await move({ more: ['--skip', 'behind'] })
   expect(ended, output).toBe(0)
 
   await using copy = await openCopy()
   await upload(copy, 101)
   expect(await applied(copy, file, 'level')).toEqual(range(1, 102))
   await walError(applied(copy, file, 'behind'), 'WAL_TRUNCATED')
+})
+
+it('moves several databases, without the checkpoints of their views', async () => {
+  const { source, file, move, openCopy } = await application()
+  await applied(source, join(file, '../other.db'), 'other')
+  for (const view of ['level', 'other']) await source.consumer(view).checkpoint(101)
+  await source.close()
+  const { ended, output } = await move({ more: ['other.db'] })
+  expect(ended, output).toBe(0)
+
+  await using copy = await openCopy()
+  expect(copy.consumers()).toMatchObject([{ name: 'mail' }])
+  expect(await applied(copy, join(file, '..', /moved-\S+other\.db/.exec(output)![0]), 'other')).toEqual(range(1, 101))
+})
+
+it('does not report success if a consumer has lost its place', async () => {
+  const { source, move } = await application()
+  await source.consumer('mail').checkpoint(await source.append('milk'))
+  await source.truncateAfter(101)
+  await source.close()
+  expect(await move()).toMatchObject(refusal("Repair the consumer 'mail'"))
 })
 
 it('can be repeated after a kill during the copy, a kill between two views, and a success', async () => {
