@@ -25,7 +25,11 @@ export async function keepView<T>(
     run = new ViewRun(scope, view, from)
     return run
   }
-  const hooks: RunHooks<T> = { followView, beforeCheckpoint: view.sync && (async () => view.sync!()) }
+  const hooks: RunHooks<T> = {
+    followView,
+    joinsChunks: view.joinsChunks,
+    beforeCheckpoint: view.sync && (async () => view.sync!()),
+  }
   const runOptions: RunOptions<T> = {
     ...{ signal, handlerTimeoutMs, chunkMaxEntries, chunkMaxBytes, retry, [RUN_HOOKS]: hooks },
     wholeBatches: true,

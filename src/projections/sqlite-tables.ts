@@ -17,7 +17,9 @@ import { PARTIAL_BUILD } from './view-errors.js'
 
 /** What has been read, and not applied yet. */
 export interface Backlog<T> {
-  readonly entries: Entry<T>[]
+  readonly entries: { readonly index: number }[]
+  /** The decoded form of `entries[i]`. */
+  entryAt(i: number): Entry<T>
   /** The indexes at which a transaction may end. They need not be those of `entries`, which a prefix filters. */
   readonly batchEnds: number[]
 }
@@ -127,13 +129,13 @@ export class SqliteTables<T> {
 }
 
 /** Applies the first batches of the backlog, and returns how much of it they are. */
-function applyBatches<T>({ entries, batchEnds }: Backlog<T>, apply: (entry: Entry<T>) => void) {
+function applyBatches<T>({ entries, entryAt, batchEnds }: Backlog<T>, apply: (entry: Entry<T>) => void) {
   // A transaction blocks the event loop and other processes, so it ends with the first batch that ends after this time.
   const deadline = systemClock.monotonic() + TIME_SLICE_MS
   let entryCount = 0
   let batchCount = 0
   for (const batchEnd of batchEnds) {
-    while (entryCount < entries.length && entries[entryCount]!.index <= batchEnd) apply(entries[entryCount++]!)
+    while (entryCount < entries.length && entries[entryCount]!.index <= batchEnd) apply(entryAt(entryCount++))
     batchCount++
     if (systemClock.monotonic() >= deadline) break
   }

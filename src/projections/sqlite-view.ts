@@ -1,5 +1,6 @@
 import { reasonOf, WalError } from '../core/errors.js'
 import { parsePosition } from '../core/position.js'
+import { bisect } from '../util/arrays.js'
 import type { SqliteTables } from './sqlite-tables.js'
 import type { View } from './view.js'
 
@@ -46,8 +47,12 @@ export function sqliteView<T>(tables: SqliteTables<T>): View<T> {
     if (storedIndex === lastIndex) return true
 
     const from = isInChunk ? storedIndex + 1 : firstIndex
-    const innerEnds = call.batchEnds!.filter(end => end >= from && end < lastIndex)
-    const backlog = { entries: entries.filter(({ index }) => index >= from), batchEnds: [...innerEnds, lastIndex] }
+    const ends = call.batchEnds!
+    const endsBefore = (index: number) => bisect(0, ends.length, i => ends[i]! >= index)
+    const batchEnds = ends.slice(endsBefore(from), endsBefore(lastIndex)).concat(lastIndex)
+    const applied = bisect(0, entries.length, i => entries[i]!.index >= from)
+    const entryAt = (i: number) => entries.entryAt(applied + i)
+    const backlog = { entries: entries.slice(applied), batchEnds, entryAt }
     const position = tables.commit(stored, backlog, index => entryId({ index }))
     if (position === undefined) return false
     call.stopAfter(parsePosition(position)!.index)
@@ -80,6 +85,7 @@ export function sqliteView<T>(tables: SqliteTables<T>): View<T> {
   return {
     call: 'run()',
     lingerMs: LINGER_MS,
+    joinsChunks: true,
     readPosition: () => whileOpen(() => file.whenReadable(readPosition)),
     apply: (...call) => whileOpen(() => file.whenUnlocked(() => commit(...call))),
     sync: () => whileOpen(sync),

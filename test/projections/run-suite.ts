@@ -4,6 +4,7 @@ import { copyFileSync, rmSync, statSync, truncateSync } from 'node:fs'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { afterEach, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
+import { resize } from '../../src/core/tuning.js'
 import { followWal, health, json, type Wal } from '../../src/index.js'
 import { shareWal } from '../../src/shared/index.js'
 import { SimulatedFileSystem } from '../../src/testing/index.js'
@@ -256,6 +257,20 @@ export function runSuite(connect: (path: string) => Database): void {
     await importing
     await wal.waitForProcessed('sums', 4000)
     expect(stored('k'.repeat(200))).toBe(4000)
+    await Promise.all([wal.close(), running])
+  })
+
+  it('fills a transaction from several chunks of a backlog', async () => {
+    const wal = await open()
+    onTestFinished(resize({ targetChunkBytes: 1024 }))
+    const monotonic = vi.spyOn(systemClock, 'monotonic').mockReturnValue(0)
+    onTestFinished(() => monotonic.mockRestore())
+    await Promise.all(Array.from({ length: 50 }, () => fill(wal, 2)))
+    const seen = new Set<number>()
+    const { run, stored } = sumsIn(openDatabase(), wal)
+    const running = run()
+    await until(() => seen.add(stored()).has(100))
+    expect([...seen]).toEqual([0, 100])
     await Promise.all([wal.close(), running])
   })
 

@@ -22,11 +22,11 @@ export class TextRun {
     this.#entries = entries
   }
 
-  /** Text of entry `i`, or undefined if it must be decoded separately. Call in order, before modifying the entry. */
+  /** Text of entry `i`, or undefined if it must be decoded separately. Call it before modifying the entry. */
   at(i: number): string | undefined {
     const entry = this.#entries[i]!
     if (entry instanceof EntryRef) return this.#textOf(entry)
-    if (i >= this.#end) this.#begin(i)
+    if (i < this.#first || i >= this.#end) this.#begin(i)
     const at = (i - this.#first) * 2
     const from = this.#bounds[at]!
     return from < 0 ? undefined : this.#text.slice(from, this.#bounds[at + 1])
