@@ -97,7 +97,7 @@ class Variables {
 
   #decode(): unknown {
     const entry = this.#entry
-    if (needsDecoding(this.#encoding)) return decodeData(this.#encoding, entry.data, entry.index, entry)
+    if (needsDecoding(this.#encoding)) return decodeData(this.#encoding, Buffer.from(entry.data), entry.index, entry)
     const { text } = this
     if (this.#encoding.name !== 'json' && !/^\s*[[{]/.test(text)) return text
     try {

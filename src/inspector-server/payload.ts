@@ -26,7 +26,7 @@ export function needsDecoding({ name }: PayloadEncoding): boolean {
 /** Returns the payload as text, or undefined if it is binary. */
 export function payloadText(entry: Entry<Buffer>, encoding: PayloadEncoding): PayloadText | undefined {
   if (needsDecoding(encoding)) {
-    const value = decodeData(encoding, entry.data, entry.index, entry)
+    const value = decodeData(encoding, Buffer.from(entry.data), entry.index, entry)
     if (typeof value === 'string') return { kind: 'text', text: value }
     if (fitsJson(value)) return { kind: 'json', text: JSON.stringify(value) }
     return { kind: 'text', text: inspect(value, COMPLETE) }

@@ -112,7 +112,10 @@ export interface Encoding<In, Out = In> {
    * @returns The number of bytes written, or -1 to fall back to `encode()`.
    */
   encodeInto?(data: In, target: Buffer): number
-  /** Decodes synchronously. If this throws, the read fails with `WAL_INVALID_ENTRY` and the entry's index. */
+  /**
+   * Decodes synchronously. No other reader sees `bytes`, so the result may contain views of them. If this throws, the read
+   * fails with `WAL_INVALID_ENTRY` and the entry's index.
+   */
   decode(bytes: Buffer): Out
 }
 
