@@ -1,6 +1,7 @@
 import type { CursorOptions, LogCursor, LogReader } from '../core/backend.js'
 import type { WalError } from '../core/errors.js'
 import type { History } from '../core/history.js'
+import { isWorking } from '../core/status.js'
 import type { Chunk } from '../core/types/reading.js'
 
 const NO_ENTRIES: Chunk<never> = Object.freeze(Object.assign([], { firstIndex: 0, lastIndex: 0 }))
@@ -25,7 +26,7 @@ export function openCursor<T>(log: LogReader<T>, history: History, options: Sour
   const open = () => log.cursor(resolvePosition(history, options))
   if (position === undefined || !history.isUnseen(position)) return open()
 
-  const endsAtClose = live && to === undefined && log.status === 'open'
+  const endsAtClose = live && to === undefined && isWorking(log)
   const closed = new AbortController()
   const cursor: LogCursor<T> = new DeferredCursor({
     expectedStart: history.parse(position).index + 1,

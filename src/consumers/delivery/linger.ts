@@ -58,7 +58,10 @@ export class Linger<T> {
     if (lastIndex >= this.#scope.state.log.committedIndex) this.#waitingBytes = 0
   }
 
-  /** Nobody has asked a view to linger, so it stops for waitForProcessed(), for retention and for close(). */
+  /**
+   * A read model always lingers, to save transactions. Its delay ends early where users would notice it: it would slow down
+   * waitForProcessed(), keep retention from deleting a sealed segment, or leave the last entries unapplied at close().
+   */
   get #isDue(): boolean {
     const { reader, state, control } = this.#scope
     if (reader.followsView && (state.isAwaited || this.#sealedSegments > 0 || control.isLogClosing)) return true

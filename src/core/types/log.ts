@@ -42,6 +42,8 @@ export interface ReadableWal<out T> extends AsyncDisposable {
    *   appends reject with `WAL_NO_SPACE` until `resume()` or a retry succeeds. Retries back off from 1 to 5 seconds.
    * - `'failed'`: a write or fsync failed. Appends reject with `WAL_FAILED`; durable entries remain readable. Close and
    *   reopen the log to recover.
+   * - `'closing'`: `close()` is running, whether or not the log has failed.
+   * - `'closed'`: the lock is free, and the log can be opened again.
    */
   readonly status: 'open' | 'paused' | 'failed' | 'closing' | 'closed'
   /**

@@ -145,7 +145,7 @@ export const FALSE_SUCCESS: readonly Mutant[] = [
   {
     name: 'a new key tail ends before the final commits',
     file: 'src/log/reading/key-cursor.ts',
-    from: 'follower !== undefined || this.pendingIndex > lastIndex',
+    from: 'log.follower !== undefined || this.pendingIndex > log.lastIndex',
     to: 'true',
     suites: ['test/system/contract/wal.test.ts'],
     tests: 'with a tail of',

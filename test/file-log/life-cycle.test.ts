@@ -1,0 +1,88 @@
+import { expect, it } from 'vitest'
+import { WalError } from '../../src/core/errors.js'
+import { internalsOf } from '../../src/core/internals.js'
+import { followWal, openWal } from '../../src/index.js'
+import type { LogWriter } from '../../src/log/writing/log-writer.js'
+import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { deferred } from '../../src/util/waiters.js'
+import { turns } from '../helpers/waiting.js'
+
+async function open() {
+  const fileSystem = new SimulatedFileSystem()
+  const wal = await openWal('/log', { fileSystem })
+  await wal.append('a')
+  const { writer } = internalsOf(wal)!.log as unknown as { writer: LogWriter<never> }
+  const fail = () => writer.fail(new WalError('WAL_FAILED', 'A background fsync failed'))
+
+  /** Resolves when the next operation on a segment has begun. It is delayed for longer than a close() takes. */
+  const delayNext = () =>
+    new Promise<void>(resolve => {
+      fileSystem.slow = ({ path }) => {
+        if (!path.includes('.wal')) return undefined
+        fileSystem.slow = () => undefined
+        resolve()
+        return turns(100)
+      }
+    })
+
+  async function expectNoIo() {
+    const operations: unknown[] = []
+    fileSystem.onOperation = operation => void operations.push(operation)
+    await turns(150)
+    expect(operations).toEqual([])
+  }
+  return { wal, fileSystem, fail, delayNext, expectNoIo }
+}
+
+it("is 'closing' until the lock is free", async () => {
+  const { wal, fileSystem } = await open()
+  const called = deferred<void>()
+  const running = wal.consumer('c').run(() => {
+    called.resolve()
+    return turns(100)
+  })
+  await called.promise
+  const closing = wal.close()
+  while (wal.status !== 'closed') await turns(1)
+
+  expect(await fileSystem.isLocked('/log/lock')).toBe(false)
+  await Promise.all([closing, running])
+})
+
+it('waits for a rotation that was running when the log failed', async () => {
+  const { wal, fail, delayNext, expectNoIo } = await open()
+  const delayed = delayNext()
+  wal.rotate().catch(() => undefined)
+  await delayed
+  fail()
+  const closing = wal.close()
+  expect(wal.status).toBe('closing')
+  await closing
+  await expectNoIo()
+})
+
+it('waits for a read in flight', async () => {
+  const { wal, fileSystem, delayNext, expectNoIo } = await open()
+  await wal.close()
+  const follower = await followWal('/log', { fileSystem })
+  await follower.catchUp()
+  const delayed = delayNext()
+  follower.get(1).catch(() => undefined)
+  await delayed
+  await follower.close()
+  await expectNoIo()
+})
+
+it('reports a failure to a busy consumer and its wait, although close() follows', async () => {
+  const { wal, fail } = await open()
+  const called = deferred<void>()
+  const running = wal.consumer('c').run((_entries, { signal }) => {
+    called.resolve()
+    return new Promise<void>(resolve => signal.addEventListener('abort', () => resolve()))
+  })
+  await called.promise
+  const outcomes = Promise.allSettled([running, wal.waitForProcessed('c', 1)])
+  const reason = fail()
+  await wal.close()
+  expect(await outcomes).toMatchObject([{ reason }, { reason }])
+})
