@@ -225,11 +225,10 @@ function neverStalls(service: Service, consumer: Consumer): void {
 
     const { calls } = consumer
     const hanging = calls.filter(({ messages }) => sink.hangs(messages)).length
-    const mayBeStopping = policy.mayStop || service.damagedUntil > consumer.runStartedAt
     const hasDeadKey = sample.owed.some(message => sink.blocks(message))
     const exception = excuses.note({
       stoppedRun: since(consumer.runFailedAt) <= RERUN_DELAY_MS,
-      unsettledRun: hanging > 0 && mayBeStopping,
+      unsettledRun: hanging > 0 && sample.info?.state === 'stopped',
       lockstep: consumer.isConcurrent && plan.retry?.jitter === false && hasDeadKey && sink.has('rate'),
       wholeCall: deliverable.every(isDoomed),
       retrySlots: hanging > 0 && hanging >= (plan.options.concurrency ?? Infinity) >> 1,
