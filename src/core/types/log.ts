@@ -338,6 +338,7 @@ export interface Wal<out T, in In = T> extends WalReader<T>, AppendableWal<T, In
   /**
    * Erases the payloads, headers and keys of deleted entries from the segment files, while the log stays in use. Indexes,
    * entry ids and checkpoints stay valid. Afterward, readers skip erased entries and `get()` rejects with `WAL_ERASED`.
+   * A replay that began before a deletion fails with `WAL_TRUNCATED` instead of skipping its entries.
    * Also erases what truncations and torn writes left in the files. Needs free disk space for one segment.
    *
    * Erasure is permanent: `truncateAfter()` does not undo it. It does not reach earlier backups.
