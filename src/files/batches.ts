@@ -1,4 +1,4 @@
-/* Cuts the new lines of a file into batches that fit in the log. Each batch ends at the end of a line or record. */
+/* Cuts the new lines of a file into batches that fit in the log. Each batch ends at the end of a line. */
 import type { Log, SizeLimits } from '../core/backend.js'
 import { refusePromise } from '../core/callbacks.js'
 import { metadataBytes } from '../core/entry.js'
@@ -8,7 +8,6 @@ import { type Block, readBlocks } from './blocks.js'
 import type { Content } from './content.js'
 import type { Progress } from './fingerprint.js'
 import { type EncodedEntry, LineConverter, locatedError, type Section } from './lines.js'
-import { RecordSplitter } from './records.js'
 import type { FollowFilesOptions } from './types.js'
 
 /** Stands for the framing of an entry. */
@@ -24,31 +23,26 @@ export interface Batch extends Progress {
   readonly zerosAt: number | undefined
 }
 
-export interface Reading extends Pick<FollowFilesOptions, 'parse' | 'onInvalid' | 'recordStart'> {
+export interface Reading extends Pick<FollowFilesOptions, 'parse' | 'onInvalid'> {
   readonly log: Log<unknown, unknown>
   readonly clock: Clock
   readonly path: string
   /** Whether a last line without a newline counts. */
   readonly keepsRest: boolean
-  /** Whether the last record is complete. */
-  readonly hasEnded: boolean
 }
 
 /** Yields the lines after `from`. Without `onInvalid`, it yields those before an invalid line, and then throws. */
 export async function* readBatches(content: Content, from: Progress, reading: Reading): AsyncGenerator<Batch> {
-  const { log, clock, path, onInvalid, recordStart } = reading
+  const { log, clock, path, onInvalid } = reading
   const converter = new LineConverter(log, reading.parse, path, from.offset === 0)
   const batch = new OpenBatch(from.offset)
   const maxBytes = batchLimit(log.sizeLimits)
-  const records = recordStart && new RecordSplitter(recordStart, from)
 
   for await (const block of readBlocks(content, from)) {
     batch.zerosAt ??= block.zerosAt
     const isLast = block.start + block.bytes.length === content.size
     const takesRest = isLast && reading.keepsRest && block.bytes.at(-1) !== 0x0a
-    const section = records
-      ? records.split(block, takesRest, isLast && reading.hasEnded)
-      : splitLines(converter, block, takesRest, batch.start)
+    const section = splitLines(converter, block, takesRest, batch.start)
     const { offsetOf } = section
     let sliceEnd = clock.monotonic() + TIME_SLICE_MS
 

@@ -1,14 +1,13 @@
-/* Stores the last lines of files that have left the folder or were truncated, from a descriptor or from a sample. */
+/* Stores the last lines of files that have left the folder, from their open descriptors. */
 import { contentOf } from './content.js'
 import type { Context } from './context.js'
 import { continues, type Known, mayBeSameFile, prefixOf } from './fingerprint.js'
 import type { HeldFiles } from './held.js'
 import { provesTooLittle, type Subject } from './identity.js'
-import { type Departure, type Inventory, isOlder, isUnstored, type TrackedFile } from './inventory.js'
+import { type Inventory, isOlder, isUnstored, type TrackedFile } from './inventory.js'
 import type { Losses } from './losses.js'
 import { FileChanged, ignoreUnreadable, OpenFile, unlessChanged } from './open-file.js'
 import type { Position } from './positions.js'
-import { endsEarly } from './rotation.js'
 import type { Visitor } from './visitor.js'
 
 export class DepartedReader {
@@ -29,18 +28,13 @@ export class DepartedReader {
   /** Call it before the listed files are visited. Returns false if the folder must be listed again. */
   async readAll(): Promise<boolean> {
     const held = this.#held
-    const { departures, listing } = this.#inventory
+    const { listing } = this.#inventory
     try {
-      for (const departure of [...departures])
-        if (!held.isReading(departure)) await this.#readSample(departure).catch(unlessChanged)
       for (const file of held.departed()) {
         // A listing can miss a file that is being renamed.
         if (listing.files.has(file.key)) await held.release(file)
         else if (!(await held.borrow(file, open => this.#readOpen(file, open)).catch(unlessChanged))) {
           await held.close(file)
-          // If it was truncated or overwritten before it left, only the sample has its last record.
-          const departure = [...departures].find(each => each.file === file && each.wasRemoved)
-          if (departure !== undefined) await this.#readSample(departure).catch(unlessChanged)
         }
       }
       return true
@@ -48,18 +42,6 @@ export class DepartedReader {
       ignoreUnreadable(error)
       return false
     }
-  }
-
-  async #readSample(departure: Departure): Promise<void> {
-    const { sample, stats } = departure
-    if (sample?.content === undefined || departure.safeBytes >= sample.offset) return
-    const file = { ...departure.file, position: departure.position, sample, stats }
-    const subject = this.#visitor.subjectOf(file, sample.content, false)
-    const position = await this.#positionOf(file, subject)
-    if (position === undefined) return
-    await this.#visitor.store(subject, position, true, () =>
-      Object.assign(departure, { position, safeBytes: position.offset }),
-    )
   }
 
   /** Returns whether the file must stay open. */
@@ -84,8 +66,7 @@ export class DepartedReader {
     inventory.assign(file, position)
     this.#losses.noteKnownEnd(position)
     await open.sync()
-    const hasEnded = isSettled || endsEarly(file, content)
-    await this.#visitor.store(subject, position, hasEnded, () => inventory.noteStored(file, position))
+    await this.#visitor.store(subject, position, () => inventory.noteStored(file, position))
     return !isSettled
   }
 

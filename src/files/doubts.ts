@@ -1,7 +1,6 @@
 /* The reasons for which a file is not read to its end, and what to tell the user about each. */
 import { reasonOf } from '../core/errors.js'
 import { escapeControls } from '../util/printable.js'
-import { MAX_LINE_BYTES } from './lines.js'
 import { IncompleteFile } from './open-file.js'
 import { MAX_FILES, type Position } from './positions.js'
 import type { UnreadFile } from './types.js'
@@ -33,14 +32,6 @@ export function noRoom(otherNames: readonly string[]): Doubt {
 
 export function unterminated(bytes: number): Doubt {
   return { reason: 'unterminated', detail: `Its last ${bytes} bytes have no newline` }
-}
-
-export function openRecord(bytes: number): Doubt {
-  const detail = `Its last ${bytes} bytes are a record that may still grow`
-  if (bytes <= MAX_LINE_BYTES) return { reason: 'unterminated', detail }
-  // If the file never settles, nothing else would show that the pattern is wrong.
-  const remedy = 'Check that recordStart matches the first line of each record'
-  return { reason: 'unterminated', detail, remedy, outlastsWrites: true }
 }
 
 export function copyOf(position: Position): Doubt {

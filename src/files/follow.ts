@@ -2,7 +2,7 @@ import type { LogBackend } from '../core/backend.js'
 import { unsupported } from '../core/capabilities.js'
 import { attachedSources, canAppend, internalsOf } from '../core/internals.js'
 import type { Wal } from '../core/types/log.js'
-import { checkArgument, checkOptions, oneOf, type RulesFor, rules, wrongType } from '../core/validate.js'
+import { checkArgument, checkOptions, oneOf, type RulesFor, rules } from '../core/validate.js'
 import { closedError, onInterruption, waitForSettled } from '../streams/lifecycle.js'
 import { abortable, onAbort } from '../util/abort.js'
 import { types } from '../util/builtins.js'
@@ -25,7 +25,6 @@ const optionRules: RulesFor<FollowFilesOptions> = {
   once: rules.boolean,
   parse: rules.function,
   onInvalid: rules.function,
-  recordStart: { must: 'be a RegExp', isType: value => types.isRegExp(value) },
   unterminated: oneOf('wait', 'keep'),
   edited: oneOf('refuse', 'store'),
   settleMs: rules.duration,
@@ -72,10 +71,6 @@ export async function followFilesWith<In>(
   checkArgument('followFiles()', 'wal', wal, { ...rules.localLog, must })
   checkArgument('followFiles()', 'folder', folder, rules.directory)
   checkOptions('followFiles()', options, optionRules)
-  if (options.recordStart && !options.parse)
-    throw wrongType(
-      "The option 'recordStart' of followFiles() needs 'parse'. To store each record as text, pass parse: data => ({ data })",
-    )
   const { log: readable, fileSystem, logger } = internalsOf(wal)!
   if (!canAppend(wal) || fileSystem === undefined)
     throw unsupported(

@@ -3,12 +3,11 @@ import { reasonOf } from '../core/errors.js'
 import { isMissing } from '../file-system/errno.js'
 import type { Context } from './context.js'
 import { type Doubt, toUnreadFile, unreadable } from './doubts.js'
-import { type Inode, isSameFile, mayBeSameFile } from './fingerprint.js'
+import { type Inode, isSameFile, mayBeSameFile, type Prefix } from './fingerprint.js'
 import { PROOF_BYTES } from './identity.js'
 import { emptyListing, type ListedFile, type Listing, type ListingError } from './listing.js'
 import { isWithin } from './names.js'
 import type { Position, Positions } from './positions.js'
-import type { Sample } from './sample.js'
 import type { Stats } from './system.js'
 import type { UnreadFile } from './types.js'
 
@@ -31,12 +30,10 @@ export interface TrackedFile {
   position: Position | undefined
   /** The offset of the position when it was last read from this file. */
   storedBytes: number
-  /** Set while it has bytes that were seen but not stored. */
-  sample?: Sample | undefined
+  /** Identifies bytes that were seen but not stored. It shows that the file was overwritten, and recognizes a copy. */
+  sample?: Prefix | undefined
   /** Its stats when a sample was last taken. */
   sampledAt?: Stats
-  /** Its size when a rotation or a departure ended its last record. */
-  endedAt?: number | undefined
   /** Its size minus that of its content, as of the last visit. Negative for most gzip files. */
   overheadBytes: number
   doubt: (Doubt & { readonly since: number; readonly isLasting: boolean; retryAt: number }) | undefined
@@ -102,7 +99,6 @@ export class Inventory {
     if (added.length > 0) this.#assignByInode(added)
     if (!this.#hasListed) this.#backdate(added)
     this.#hasListed = true
-    this.#retryOpenRecords()
 
     const hasChanged = hasTruncated || added.length + removed.length > 0
     if (hasChanged) this.#retryComparisons()
@@ -136,7 +132,6 @@ export class Inventory {
       position: undefined,
       storedBytes: 0,
       sample: undefined,
-      endedAt: undefined,
       visited: undefined,
     })
     this.#retryComparisons()
@@ -274,14 +269,6 @@ export class Inventory {
   #retryComparisons(): void {
     for (const { doubt } of this.#files.values())
       if (doubt?.position !== undefined && doubt.retryAt !== Infinity) doubt.retryAt = 0
-  }
-
-  /** A file that is about to be read from its start may be a successor, which ends the last record of another one. */
-  #retryOpenRecords(): void {
-    if (this.#context.options.recordStart === undefined) return
-    if (!this.files.some(file => isUnstored(file) && hasChanged(file))) return
-    for (const { doubt } of this.#files.values())
-      if (doubt?.reason === 'unterminated' && !doubt.isLasting) doubt.retryAt = 0
   }
 
   // ---- Files that are gone

@@ -14,7 +14,7 @@ import { assertBatchFits } from '../streams/unstorable.js'
 import type { Progress } from './fingerprint.js'
 import type { FollowFilesOptions } from './types.js'
 
-export const MAX_LINE_BYTES = 16 << 20
+const MAX_LINE_BYTES = 16 << 20
 /** Any entry can be the last of its batch, which also stores the producer. */
 const LONGEST_PRODUCER_ID = /* @__PURE__ */ 'x'.repeat(MAX_KEY_BYTES)
 
@@ -33,7 +33,7 @@ export interface Line {
   readonly value: EncodedEntry | InvalidLine | string
 }
 
-/** The lines or records that one block completes. */
+/** The lines that one block completes. */
 export interface Section {
   readonly lines: readonly Line[]
   /** Where the last of them ends. */

@@ -43,12 +43,6 @@ export function isGzipPair(a: string, b: string): boolean {
   return a === `${b}.gz` || b === `${a}.gz`
 }
 
-/** Whether the names differ only in a date, and that of `next` is later. */
-export function hasLaterDate(next: string, name: string): boolean {
-  const date = /\d{4}-\d\d-\d\d|(?<!\d)20\d\d[01]\d[0-3]\d(?!\d)/g
-  return next > name && next.replace(date, '') === name.replace(/\.gz$/, '').replace(date, '')
-}
-
 /** Where a file was before logrotate moved it to its `olddir`. */
 export function inParentFolder(name: string): string {
   const parts = name.split('/')

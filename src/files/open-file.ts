@@ -101,11 +101,6 @@ export class OpenFile {
     return buffer
   }
 
-  async hasGrown(): Promise<boolean> {
-    const { size } = await this.#handle.stat({ bigint: true }).catch(throwUnreadable)
-    return size > this.stats.size
-  }
-
   /** Decompresses the file from its start, and ends the previous stream. */
   gunzip(): AsyncIterable<Buffer> {
     this.#gunzip?.destroy()

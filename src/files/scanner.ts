@@ -209,8 +209,7 @@ export class Scanner {
     let listing: Promise<void> | undefined
     const schedule = (): (() => void) =>
       this.#context.clock.setTimer(() => {
-        // A record that is in memory waits for the next scan.
-        const departures = [...this.#inventory.departures].filter(({ sample }) => sample?.content === undefined)
+        const departures = [...this.#inventory.departures]
         // A listing rejects only after an abort, which ends the visit too.
         listing = this.#list()
           .then(() => this.#losses.reportVanished(departures))

@@ -20,8 +20,7 @@ export interface FollowFilesOptions<In = unknown> {
    * Turns a line into an entry. Return undefined to leave the line out, such as a header, and throw if it is invalid.
    * It must be synchronous, and gets the line without its newline. Default: the line is stored as by `writable({ input: 'lines' })`.
    *
-   * **It must keep no state between calls,** because a restart resumes after any line. For records of several lines, such as
-   * stack traces, set `recordStart`.
+   * **It must keep no state between calls,** because a restart resumes after any line.
    */
   parse?: ((line: string, path: string) => EntryInput<In> | undefined) | undefined
   /**
@@ -29,14 +28,6 @@ export interface FollowFilesOptions<In = unknown> {
    * `offset` counts decompressed bytes. If it throws, the call rejects. Default: the call rejects at an invalid line.
    */
   onInvalid?: ((error: WalError, line: Buffer, where: { path: string; offset: number }) => void) | undefined
-  /**
-   * Matches the first line of each record. A record runs to the next such line, and has at most 16 MiB. `parse`, which is
-   * then required, and `onInvalid` get it whole. Default: each line is a record.
-   *
-   * A file's last record waits for `settleMs`, unless the file is rotated or removed. With `once`, it is left to a later
-   * call. If the writer continues it after that, the rest becomes another record.
-   */
-  recordStart?: RegExp | undefined
   /** With `'keep'`, a last line without a newline is stored once its file has settled. Default: `'wait'`. */
   unterminated?: 'wait' | 'keep' | undefined
   /**
@@ -59,7 +50,7 @@ export interface FollowFilesOptions<In = unknown> {
 export interface UnreadFile {
   readonly path: string
   /**
-   * - `'unterminated'`: its last line has no newline, or its last record may still grow.
+   * - `'unterminated'`: its last line has no newline.
    * - `'copy'`: it looks like the start of a longer file that was stored, or it is one of an equal X and X.gz.
    * - `'duplicate'`: another file has the same bytes.
    * - `'edited'`: it resembles a file that was stored and is gone, but does not continue it.

@@ -2,8 +2,8 @@
 import { batchLimit, readBatches } from './batches.js'
 import { type Content, contentOf } from './content.js'
 import type { Context } from './context.js'
-import { type Doubt, noRoom, openRecord, unreadable, unterminated } from './doubts.js'
-import { continues, type Fingerprint, headOf, marksOf, type Progress } from './fingerprint.js'
+import { type Doubt, noRoom, unreadable, unterminated } from './doubts.js'
+import { continues, type Fingerprint, headOf, marksOf, type Prefix, type Progress, prefixOf } from './fingerprint.js'
 import type { HeldFiles } from './held.js'
 import { continuesOwn, identify, isRotatedCopy, type Subject } from './identity.js'
 import { hasChanged, type Inventory, isUnchanged, isUnstored, type TrackedFile } from './inventory.js'
@@ -11,8 +11,7 @@ import type { Losses } from './losses.js'
 import { placeOf } from './names.js'
 import { FileChanged, HEAD_BYTES, ignoreUnreadable, type OpenFile, UnreadableFile } from './open-file.js'
 import type { Position } from './positions.js'
-import { activeOf, endsBefore, endsEarly, noteFormerPlace, successorsOf } from './rotation.js'
-import { type Sample, sampleOf } from './sample.js'
+import { activeOf } from './rotation.js'
 import { describeTakeover, mayHaveReusedInode } from './takeover.js'
 
 /**
@@ -101,7 +100,7 @@ export class Visitor {
     open: OpenFile,
     isSettled: boolean,
     cause: Cause,
-    sample?: Sample,
+    sample?: Prefix,
   ): Promise<Doubt | undefined> {
     const { positions } = this.#context
     const inventory = this.#inventory
@@ -150,24 +149,14 @@ export class Visitor {
     subject: Subject,
     position: Position,
   ): Promise<Doubt | undefined> {
-    const { options, signal } = this.#context
     const inventory = this.#inventory
-    const { content, isSettled } = subject
-    let hasEnded = isSettled || options.recordStart === undefined
-    if (content.size > position.offset) {
-      if (!hasEnded && position.offset > 0 && position.stem !== subject.stem) noteFormerPlace(file, position, inventory)
-      hasEnded ||= (await endsBefore(successorsOf(file, inventory), open, content, signal)) && endsEarly(file, content)
-      await open.sync()
-    }
+    const { content } = subject
+    if (content.size > position.offset) await open.sync()
     inventory.noteStored(file, position)
-    await this.store(subject, position, hasEnded, () => inventory.noteStored(file, position))
+    await this.store(subject, position, () => inventory.noteStored(file, position))
 
     const rest = content.size - position.offset
-    if (rest === 0) return undefined
-    const sample = hasEnded ? undefined : await sampleOf(content, position.offset)
-    if (sample === undefined) return unterminated(rest)
-    if (file.position === position) Object.assign(file, { sample, sampledAt: open.stats })
-    return openRecord(rest)
+    return rest === 0 ? undefined : unterminated(rest)
   }
 
   subjectOf(file: TrackedFile, content: Content, isSettled: boolean): Subject {
@@ -203,11 +192,11 @@ export class Visitor {
     notify(level, { path: subject.path, offset: position.offset }, message)
   }
 
-  /** Appends what follows the position. `hasEnded` says whether the last record is complete. */
-  async store(subject: Subject, position: Position, hasEnded: boolean, onProgress: () => void): Promise<void> {
+  /** Appends what follows the position. */
+  async store(subject: Subject, position: Position, onProgress: () => void): Promise<void> {
     const { log, clock, positions, notify, options } = this.#context
     const { path, content, keepsRest } = subject
-    const reading = { ...options, log, clock, path, keepsRest, hasEnded }
+    const reading = { ...options, log, clock, path, keepsRest }
     const logZeros = (level: 'info' | 'warn', offset: number) =>
       notify(level, { path, offset }, 'a file has a run of zero bytes')
 
@@ -238,6 +227,12 @@ export class Visitor {
     if (!positions.hasIdentity(position, fingerprint))
       await positions.append(position, fingerprint, [], () => undefined)
   }
+}
+
+/** Returns undefined if the content ends in zeros, which a writer with a memory map fills later. */
+async function sampleOf(content: Content): Promise<Prefix | undefined> {
+  const [last] = await content.read(Math.max(0, content.size - 1), content.size)
+  return last ? prefixOf(content) : undefined
 }
 
 function fingerprintAt({ offset, check }: Progress, subject: Subject, previous: Fingerprint): Fingerprint {

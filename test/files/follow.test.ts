@@ -97,6 +97,11 @@ describe('lines', () => {
     expect((await run()).entries).toBe(1)
   })
 
+  it('refuses recordStart instead of storing a record line by line', async () => {
+    const { run } = await setUp()
+    await expect(run({ recordStart: /^R/ } as never)).rejects.toThrow("followFiles() has no option 'recordStart'")
+  })
+
   it('takes turns with the event loop while parse() is slow, and resumes after an abort', async () => {
     const { wal, inbox, path, run, stored } = await setUp()
     fs.writeFileSync(path('a.log'), lines('a', 100))
