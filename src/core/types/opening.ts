@@ -34,6 +34,9 @@ export interface WalOptions {
   /**
    * Additional rotation conditions: an entry count, an age in milliseconds, or each value emitted by `trigger` (an RxJS
    * Observable or an AsyncIterable). Default: none.
+   *
+   * If the log is paused, it rotates when the pause ends. A trigger that throws fires no more, and is logged at `error`
+   * unless it throws an `AbortError`.
    */
   rotation?:
     | {

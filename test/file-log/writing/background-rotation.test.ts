@@ -1,0 +1,86 @@
+import { Subject, throwError } from 'rxjs'
+import { describe, expect, it } from 'vitest'
+import { DiskSwitch } from '../../../src/testing/disk-switch.js'
+import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { fakeLogger } from '../../helpers/fake-logger.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { closeAfterEach, openLog } from '../../helpers/open-log.js'
+import { turns, until } from '../../helpers/waiting.js'
+
+const track = closeAfterEach()
+
+/** At its limit, the log has written all that it accepted. On a full disk, an entry is waiting. */
+async function pausedLog(reason: string) {
+  const [fs, clock, trigger] = [new SimulatedFileSystem(), new ManualClock(), new Subject<void>()]
+  const disk = new DiskSwitch(fs)
+  const retention = { maxBytes: 256 << 10, holdForConsumers: ['sink'] }
+  const rotation = { trigger, maxAgeMs: 900 }
+  const options = { retention, rotation, clock, segmentMaxBytes: 64 << 10, reserveBytes: 0 }
+  const wal = track(await openLog(fs, { ...options, logger: fakeLogger().logger }))
+  if (reason === 'a full disk') {
+    await wal.append('a')
+    disk.set('full')
+    void wal.append('b')
+    await until(() => wal.status === 'paused')
+  }
+  while (wal.status === 'open') await wal.append('x'.repeat(5000))
+
+  const sealedAt: number[] = []
+  wal.on('rotate', ({ sealed }) => sealedAt.push(sealed.lastIndex))
+  async function endPause() {
+    disk.set('ok')
+    await wal.consumer('sink').checkpoint(wal.committedIndex)
+    await wal.resume().catch(() => undefined)
+    await until(() => wal.status === 'open')
+  }
+  return { wal, clock, trigger, sealedAt, endPause }
+}
+
+describe.each(['maxBytes', 'a full disk'])('during a pause for %s', reason => {
+  it.each(['a trigger', 'an age limit'])('%s rotates when the pause ends, without another append', async cause => {
+    const { wal, clock, trigger, sealedAt, endPause } = await pausedLog(reason)
+    if (cause === 'a trigger') trigger.next()
+    else await clock.advance(900)
+    await turns(20)
+    await endPause()
+    await wal.sync()
+    await turns(2)
+    expect(sealedAt).toEqual([wal.lastIndex])
+  })
+
+  it('triggers rotate once, before an entry that is appended as soon as the pause ends', async () => {
+    const { wal, trigger, sealedAt, endPause } = await pausedLog(reason)
+    const { lastIndex } = wal
+    trigger.next()
+    trigger.next()
+    const appended = new Promise(resolve => wal.once('resume', () => resolve(wal.append('next'))))
+    await endPause()
+    await appended
+    await wal.sync()
+    await turns(2)
+    expect(sealedAt).toEqual([lastIndex])
+  })
+})
+
+it('does not make sync() or close() wait for the end of the pause', async () => {
+  const { wal, trigger } = await pausedLog('maxBytes')
+  trigger.next()
+  await wal.sync()
+  expect(wal.status).toBe('paused')
+  await wal.close()
+})
+
+describe.each([
+  ['an Observable', (error: unknown) => throwError(() => error)],
+  ['an iterable', (error: unknown) => ({ [Symbol.asyncIterator]: () => ({ next: () => Promise.reject(error) }) })],
+])('%s as a trigger', (_, failWith) => {
+  it.each([
+    ['is logged if it throws', new Error('malformed event'), 1],
+    ['ends quietly if it is aborted', AbortSignal.abort().reason, 0],
+  ])('%s', async (_, error, count) => {
+    const { logger, lines } = fakeLogger()
+    const wal = track(await openLog(new SimulatedFileSystem(), { rotation: { trigger: failWith(error) }, logger }))
+    await wal.append('a')
+    expect(lines.filter(({ level }) => level === 'error')).toMatchObject(Array(count).fill({ error }))
+  })
+})
