@@ -19,7 +19,7 @@ import type { FileSystem } from '../file-system/types.js'
 import { buildChain } from '../segments/catalog/chain.js'
 import { interpretManifest, noLog, readCatalog, readManifest, readSegmentFiles } from '../segments/catalog/load.js'
 import { mergeEpochs } from '../segments/model/epoch.js'
-import { CONSUMERS_NAME, cacheNames, MANIFEST_NAME } from '../segments/model/name.js'
+import { CONSUMERS_NAME, MANIFEST_NAME, sidecarNames } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 import { takeLock } from '../segments/writing/lock.js'
 import { Reserve } from '../segments/writing/reserve.js'
@@ -151,7 +151,7 @@ async function trimBy(
   await reserve.use(() => file.write(encodeManifest({ ...manifest, firstIndex }), { sync: true, both: true }))
   for (const { path } of obsolete) {
     await reserve.use(() => removeIfExists(fs, path))
-    for (const cache of cacheNames(path)) await reserve.use(() => removeFile(fs, cache))
+    for (const sidecar of sidecarNames(path)) await reserve.use(() => removeFile(fs, sidecar))
   }
   await syncDirectory(fs, directory)
   return report

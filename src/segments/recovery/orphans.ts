@@ -2,7 +2,7 @@ import type { Logger } from '../../core/types/opening.js'
 import { removeIfExists } from '../../file-system/remove-file.js'
 import { syncDirectory } from '../../file-system/sync-directory.js'
 import type { FileSystem } from '../../file-system/types.js'
-import { type Catalog, cacheNames, segmentNameForIndex } from '../model/name.js'
+import { type Catalog, segmentNameForIndex, sidecarNames } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
 import type { OwnershipCheck } from '../writing/ownership.js'
 
@@ -34,7 +34,7 @@ export async function removeFiles(
   const paths = files.temporary.map(name => `${directory}/${name}`)
   for (const { path } of files.segments) {
     paths.push(path)
-    for (const cache of cacheNames(path)) if ((await fs.stat(cache)) !== undefined) paths.push(cache)
+    for (const sidecar of sidecarNames(path)) if ((await fs.stat(sidecar)) !== undefined) paths.push(sidecar)
   }
 
   if (paths.length > 0) await context.ownership?.assert()

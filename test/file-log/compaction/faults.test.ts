@@ -3,10 +3,11 @@ import { repairWal } from '../../../src/admin/index.js'
 import { text } from '../../../src/codec/encodings/encoding.js'
 import { openWal } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import type { SimulatedOperation } from '../../../src/testing/simulation/operation.js'
 import { nextTurn } from '../../../src/util/timers.js'
 import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'
 import { flipBit, segmentsIn } from '../../helpers/small-log.js'
-import { walError } from '../../helpers/waiting.js'
+import { turns, walError } from '../../helpers/waiting.js'
 import { filesWith, fill, indexesOf, isTemporary, isTemporarySync, LIVE, stopAt } from './fixture.js'
 
 const track = closeAfterEach(() => undefined)
@@ -189,6 +190,47 @@ describe('an interrupted compaction is completed by the next call', () => {
     await expect(compacting).rejects.toMatchObject({ code: 'WAL_IO' })
     await expectCompletes(log)
   })
+})
+
+it.each([
+  ['repeats the erasure', true],
+  ['stores no key table that hides the old file', false],
+])('%s after a failed directory fsync and a restart', async (_, compacts) => {
+  for (let seed = 0; seed < 4; seed++) {
+    const { fs, wal } = await deletedLog()
+    fs.onOperation = operation => {
+      if (operation.kind !== 'rename' || !isTemporary(operation)) return
+      fs.onOperation = undefined
+      fs.failNth(1, { filter: ({ kind }) => kind === 'syncDirectory' })
+    }
+    await walError(wal.compact(), 'WAL_FAILED')
+    await wal.close()
+
+    const restarted = await openLog(fs)
+    if (compacts) await restarted.compact()
+    await restarted.close()
+    // The key tables are not synced, but may reach the disk at any time.
+    for (const name of await fs.list(directory))
+      if (name.endsWith('.keys')) fs.place(`${directory}/${name}`, fs.contents(`${directory}/${name}`))
+    const after = fs.crash({ seed })
+    if (!compacts) await track(await openLog(after)).compact()
+    expect(await filesWith(after)).toEqual([])
+    expect((await after.list(directory)).filter(name => name.endsWith('.erasing'))).toEqual([])
+  }
+})
+
+it.each([0, 1, 2, 3, 4])('erases what a failed truncateBefore() leaves, if that starts %i turns later', async delay => {
+  const { fs, wal } = await deletedLog()
+  const compacting = wal.compact().catch(() => undefined)
+  await turns(delay)
+  const filter = ({ kind, path }: SimulatedOperation) => kind === 'write' && path.includes('manifest')
+  fs.slow = operation => (filter(operation) ? turns(10) : undefined)
+  fs.failNth(1, { error: 'ENOSPC', sticky: true, filter })
+  await walError(wal.truncateBefore(5), 'WAL_NO_SPACE')
+  fs.clearFaults()
+  await compacting
+  await wal.compact()
+  expect(await filesWith(fs)).toEqual([])
 })
 
 it('removes the old key table even if the new one cannot be written', async () => {
