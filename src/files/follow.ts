@@ -3,8 +3,8 @@ import { unsupported } from '../core/capabilities.js'
 import { attachedSources, canAppend, internalsOf } from '../core/internals.js'
 import type { Wal } from '../core/types/log.js'
 import { checkArgument, checkOptions, oneOf, type RulesFor, rules } from '../core/validate.js'
-import { closedError, onInterruption, waitForSettled } from '../streams/lifecycle.js'
-import { abortable, onAbort } from '../util/abort.js'
+import { closedError, onInterruption } from '../streams/lifecycle.js'
+import { onAbort } from '../util/abort.js'
 import { types } from '../util/builtins.js'
 import { type Clock, systemClock } from '../util/clock.js'
 import type { Notify } from './context.js'
@@ -33,15 +33,18 @@ const optionRules: RulesFor<FollowFilesOptions> = {
 }
 
 /**
- * Stores each line of the files in a folder exactly once, through crashes, rotation, gzip compression and restores of the
- * log. **That holds for files that only grow,** and not for snapshots that are replaced or for downloads in parts.
+ * Stores each line of the files in a folder as an entry, and resumes after a crash. **A line is stored exactly once if** its
+ * file only grows, stays until it is read, has a timestamp or an id in each line, and is rotated by logrotate or not at all.
+ * With other tools, or changes by hand such as `gunzip`, lines can be missed or repeated. Lines keep their order within a
+ * file, but not between files.
  *
- * It reads the oldest files first, waits while the log is full, and runs until `signal` aborts, unless `once` is set. A file
- * that it refuses to read fails `health(wal)`. Whatever else it may have missed goes to the log's `logger` at `warn`.
+ * It waits while the log is full, and runs until `signal` aborts, unless `once` is set. A file that it refuses to read fails
+ * `health(wal)`. Warnings of missed lines go to the log's `logger`. They are best effort, and count a gzip file's compressed bytes.
  *
  * Rejects with:
  * - The system's error, such as `ENOENT`, if the folder cannot be listed at the start.
  * - `WAL_INVALID_ENTRY` or `WAL_ENTRY_TOO_LARGE` at an invalid line, unless `onInvalid` is set.
+ * - `WAL_INVALID_OPTION` if the log is inside the folder.
  * - `WAL_PRODUCER_ACTIVE` if another call is using `name`.
  * - `WAL_MISMATCH` if `name` is new, and another name has stored one of the files.
  * - `WAL_UNSUPPORTED` for a JetStream log or a follower.
@@ -94,9 +97,7 @@ export async function followFilesWith<In>(
   const offAbort = options.signal && onAbort(options.signal, () => stop.abort(aborted))
   attachedSources(wal).add(scanner)
   try {
-    await positions.load()
     await scanner.run()
-    await abortable(waitForSettled(log, log.lastIndex), signal)
   } catch (error) {
     if (error !== aborted) throw error
   } finally {

@@ -1,5 +1,6 @@
 /* Lists the selected files of a folder, its subfolders and the targets of its links. */
-import { basename, dirname, join } from 'node:path'
+import { basename, dirname, join, sep } from 'node:path'
+import { invalidOption } from '../core/validate.js'
 import { isMissing } from '../file-system/errno.js'
 import { originalNames } from './names.js'
 import { type Entry, entriesOf, realPathOf, type Stats, statOf, targetOf } from './system.js'
@@ -59,7 +60,17 @@ export function emptyListing(): Listing {
   return { files: new Map(), keys: new Map(), folders: new Map(), errors: new Map() }
 }
 
-/** Never rejects. Leaves out the log's own directory. */
+/** A listing leaves out the log's directory, so selected files in it would be skipped without a word. */
+export async function assertLogIsOutside(root: string, logDirectory: string): Promise<void> {
+  // A log on a custom file system has no real path.
+  const log = await realPathOf(logDirectory).catch(() => undefined)
+  if (log === undefined || !join(log, sep).startsWith(join(await realPathOf(root), sep))) return
+  throw invalidOption(
+    `followFiles() cannot follow ${root}, because the log ${logDirectory} is inside it. Keep the log outside that folder.`,
+  )
+}
+
+/** Never rejects. Leaves out the log's own directory, to which a link may lead. */
 export async function listFolder(root: string, match: RegExp, logDirectory: string): Promise<Listing> {
   const lister = new Lister(match, await realPathOf(logDirectory).catch(() => undefined))
   await lister.walk(root, '', []).catch(error => lister.listing.errors.set(root, { name: '', error, isSelected: true }))

@@ -95,8 +95,8 @@ export class Positions {
     this.#lease.release()
   }
 
-  /** Includes the batches that an earlier call has left in the log's queue. */
-  async load(): Promise<void> {
+  /** Includes the batches that an earlier call has left in the log's queue. Resolves with the superseded producer ids. */
+  async load(): Promise<string[]> {
     // This reads the producers from disk without blocking.
     await abortable(this.#lease.stored(), this.#signal)
     const prefix = `${this.#prefix}:`
@@ -105,14 +105,18 @@ export class Positions {
       .map(({ id, sequence }) => decode(id, sequence))
       .sort((a, b) => a.number - b.number || a.offset - b.offset)
 
-    const replaced: string[] = []
+    const superseded: string[] = []
     for (const position of stored) {
       const older = this.#byNumber.get(position.number)
-      if (older !== undefined) replaced.push(older.producerId!)
+      if (older !== undefined) superseded.push(older.producerId!)
       this.#byNumber.set(position.number, position)
       this.#lastNumber = position.number
     }
-    if (replaced.length > 0) await this.#whenWritable(() => this.#delete(replaced))
+    return superseded
+  }
+
+  async deleteSuperseded(ids: readonly string[]): Promise<void> {
+    if (ids.length > 0) await this.#whenWritable(() => this.#delete(ids))
   }
 
   /** Returns a position at offset 0, which exists only in memory until append() stores it. */

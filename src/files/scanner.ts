@@ -3,6 +3,8 @@
  * change events lead to visits of files that are already identified.
  */
 import { WalError } from '../core/errors.js'
+import { waitForSettled } from '../streams/lifecycle.js'
+import { abortable } from '../util/abort.js'
 import { escapeControls } from '../util/printable.js'
 import type { Context } from './context.js'
 import { DepartedReader } from './departed.js'
@@ -10,7 +12,7 @@ import { mayBeSameFile } from './fingerprint.js'
 import { HeldFiles } from './held.js'
 import { wasReadFrom } from './identity.js'
 import { Inventory, type TrackedFile } from './inventory.js'
-import { listFolder } from './listing.js'
+import { assertLogIsOutside, listFolder } from './listing.js'
 import { Losses } from './losses.js'
 import { activeOf, inReadingOrder } from './rotation.js'
 import type { FilesReport } from './types.js'
@@ -52,8 +54,12 @@ export class Scanner {
   async run(): Promise<void> {
     const inventory = this.#inventory
     const watcher = this.#watcher
+    const { log, options, positions, signal } = this.#context
     try {
+      await assertLogIsOutside(this.#root, log.name)
+      const superseded = await positions.load()
       await this.#assertNotRenamed()
+      await this.#whileListing(() => positions.deleteSuperseded(superseded))
       await this.#scan()
       const failure = inventory.listing.errors.get(this.#root)
       if (failure !== undefined) throw failure.error
@@ -64,11 +70,11 @@ export class Scanner {
         await this.#followEvents(watcher)
         await this.#scan()
       }
+      await this.#whileListing(() => abortable(waitForSettled(log, log.lastIndex), signal))
     } finally {
       watcher?.close()
       await this.#held.closeAll()
       // The call may have ended between a rotation and the listing that would have shown the rotated file.
-      const { options, log } = this.#context
       if (inventory.departures.size > 0) inventory.update(await listFolder(this.#root, options.match, log.name))
       this.#losses.reportRest()
     }
@@ -147,7 +153,7 @@ export class Scanner {
     do {
       for (let attempt = 1; ; attempt++) if (await this.#tryScan(attempt === MAX_ATTEMPTS)) break
       waiting = inventory.waitingForRoom
-      forgotten = await positions.makeRoom(waiting)
+      forgotten = await this.#whileListing(() => positions.makeRoom(waiting))
       if (forgotten > 0) notify('info', { count: forgotten }, 'the positions of missing files were forgotten')
     } while (waiting > 0 && positions.hasRoom)
 
@@ -168,6 +174,8 @@ export class Scanner {
     const departures = [...inventory.departures]
     let isComplete = true
     for (const [file, stats] of inReadingOrder(inventory).map(file => [file, file.stats] as const)) {
+      // If it was compressed while it waited, its copy is not in this list, and the later files would overtake it.
+      if (!inventory.isListed(file) && !isLast) return false
       if (!inventory.isDue(file)) continue
       // A file that was empty must wait for a listing that has the last lines of its predecessor.
       if (stats.size === 0n) {
@@ -203,7 +211,7 @@ export class Scanner {
     return this.#whileListing(() => this.#visitor.visit(file, cause))
   }
 
-  /** Keeps listing during a long visit. Otherwise a file could come and go unnoticed while the log is full. */
+  /** Every wait for the log must go through this. Otherwise a file could come and go unnoticed while the log is full. */
   async #whileListing<R>(visit: () => Promise<R>): Promise<R> {
     let isVisiting = true
     let listing: Promise<void> | undefined

@@ -147,10 +147,20 @@ describe('the call', () => {
     await expect(followFiles(wal, inbox, options as never)).rejects.toThrow(/'(name|match)'/)
   })
 
-  it('leaves out the log itself, and rejects a missing folder', async () => {
+  it('refuses a folder that contains the log, also through a link', async () => {
     const { root, wal, path } = await setUp()
+    fs.symlinkSync(root, path('link'), 'junction')
+    for (const folder of [root, wal.directory, path('link')])
+      await expect(followFiles(wal, folder, { ...ALL, once: true })).rejects.toThrow('is inside it')
+    fs.mkdirSync(join(root, 'lo'))
+    await followFiles(wal, join(root, 'lo'), { ...ALL, once: true })
+  })
+
+  it('leaves out a link to the log, and rejects a missing folder', async () => {
+    const { root, wal, path, run } = await setUp()
     fs.writeFileSync(path('a.log'), 'a\n')
-    expect((await followFiles(wal, root, { ...ALL, once: true })).entries).toBe(1)
+    fs.symlinkSync(wal.directory, path('link'), 'junction')
+    expect((await run()).entries).toBe(1)
     await expect(followFiles(wal, join(root, 'none'), ALL)).rejects.toMatchObject({ code: 'ENOENT' })
   })
 
