@@ -6,7 +6,7 @@ import { absolutePath } from '../file-system/absolute-path.js'
 import { ioError } from '../file-system/io-error.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { renameDirectory } from '../file-system/rename.js'
-import { syncDirectory } from '../file-system/sync-directory.js'
+import { prepareDirectorySync } from '../file-system/sync-directory.js'
 import type { FileSystem } from '../file-system/types.js'
 import { assertTargetAbsent } from '../segments/backup/backup.js'
 import { onAbort } from '../util/abort.js'
@@ -43,8 +43,9 @@ export async function backUpStore(store: Store, directory: string, signal?: Abor
     const sources = sourcesOf(store)
     const warnings = missingInputs(store)
     const reports = await copyAll(sources, staging, store.pause, signal)
+    const syncName = prepareDirectorySync(fs, dirname(target))
     await renameDirectory(fs, staging, target)
-    await syncDirectory(fs, dirname(target))
+    await syncName()
 
     // The changelog's own warning asks for this very call.
     reports[0]!.warnings = warnings

@@ -1,5 +1,6 @@
 // Several parts of a log sync the same directory. A failure is reported to one of them, but can lose the changes of all.
 import { describe, expect, it } from 'vitest'
+import { syncDirectory } from '../../src/file-system/sync-directory.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../src/testing/simulation/operation.js'
 import { directory, openLog } from '../helpers/open-log.js'
@@ -126,5 +127,19 @@ it('keeps the checkpoint of a consumer that finds the folder while its creator f
   await using recovered = await openLog(fs.crashImage({ seed: 0 }))
   expect(recovered.firstIndex).toBe(3)
   expect(recovered.consumer('second').checkpointIndex).toBe(2)
+  await wal.close()
+})
+
+it('rejects a backup if another fsync of its parent fails after the rename', async () => {
+  const { fs, wal } = await setUp()
+  await fs.createDirectory('/backups')
+  const rename = fs.rename.bind(fs)
+  fs.rename = async (from, to) => {
+    await rename(from, to)
+    if (to !== '/backups/a') return
+    fs.failNth(1, { filter: isSyncOf('/backups') })
+    await syncDirectory(fs, '/backups').catch(() => {})
+  }
+  await expect(wal.backup('/backups/a')).rejects.toMatchObject({ code: 'WAL_IO' })
   await wal.close()
 })
