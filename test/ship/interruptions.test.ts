@@ -108,6 +108,22 @@ it.each<[string, (wal: Wal<string>) => Promise<unknown>]>([
   }
 })
 
+it('restarts after power loss, if an upload ran after the directory fsync of a rotation had failed', async () => {
+  const { fixture, wal, shipper } = await shippedLog({ directory: '/log' })
+  await fill(wal, 2)
+  await wal.rotate()
+  await fill(wal, 2)
+  fixture.fs.failNth(1, { filter: ({ kind, path }) => kind.startsWith('sync') && path === '/log' })
+  await walError(wal.rotate(), 'WAL_FAILED')
+  fixture.kill(shipper)
+  await (await fixture.ship(wal)).close()
+  expect(await fixture.restore()).toMatchObject({ lastIndex: 4 })
+
+  const restarted = await fixture.open({ directory: '/log' }, fixture.fs.crashImage({ seed: 0 }))
+  await fixture.ship(restarted)
+  await expectSameLog(await fixture.restored(), restarted)
+})
+
 describe('close()', () => {
   it('ships the unsynced entries of a log that is closing', async () => {
     const { fixture, wal, shipper } = await shippedLog({ sync: 'never' })
