@@ -55,6 +55,8 @@ const STEPS = {
   drill: () => seed => `node build/kills/main.js archive --rounds ${seconds} --seed ${seed}`,
   consumers: () => seed => `node build/kills/main.js consumers --rounds ${Math.max(10, seconds)} --seed ${seed}`,
   archive: () => seed => `SEED=${seed} npx vitest run test/ship/simulation.integration.test.ts -t 'restores every'`,
+  'archive-claims': () => seed =>
+    `SEED=${seed} SEEDS=${seconds} npx vitest run test/ship/claims.integration.test.ts -t 'can restore'`,
   async mutants() {
     const { MUTANTS } = await import(resolve('build/mutants/test/system/mutants/table.js'))
     return rotate(MUTANTS).map(({ name }) => `node build/mutants/test/system/mutants/main.js ${quote(name)}`)
