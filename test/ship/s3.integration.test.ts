@@ -17,7 +17,10 @@ describe.each(SERVERS)('an archive on %s', { timeout: 120_000 }, program => {
     const fixture = new ArchiveFixture()
     const wal = await fixture.open()
     const store = s3({ endpoint: server.endpoint, bucket, credentials, ...options })
-    return { fixture, wal, store, shipper: fixture.track(await shipWal(wal, store)) }
+    const shipper = await shipWal(wal, store)
+    // A failed shipper has stopped already, and its close() rejects.
+    fixture.track({ close: async () => (shipper.status === 'failed' ? undefined : shipper.close()) })
+    return { fixture, wal, store, shipper }
   }
 
   it('ships, compacts, restores, fails over and prunes', async () => {
@@ -33,6 +36,7 @@ describe.each(SERVERS)('an archive on %s', { timeout: 120_000 }, program => {
     expect((await pruneArchive(store, { maxAgeMs: 1 })).objects).toBeGreaterThan(0)
     await fill(wal, 3, 1_000_000)
     await expect(shipper.flush()).rejects.toMatchObject({ code: 'WAL_FENCED' })
+    await expect(shipper.close()).rejects.toMatchObject({ code: 'WAL_FENCED' })
     expect(await verifyArchive(store, { full: true })).toMatchObject({ ok: true, generation: 2 })
     await expectSameLog(await fixture.restored({}, store), promoted)
   })
