@@ -1,0 +1,40 @@
+import { WalError } from '../../core/errors.js'
+import type { FileLock, FileSystem } from '../../file-system/types.js'
+import { succeeds } from '../../util/promises.js'
+
+export interface StagingLock {
+  /** False if the system has no kernel locks. A backup must work there too. */
+  readonly isExclusive: boolean
+  /** Also deletes the file. Never rejects, because a file that stays behind excludes nobody. */
+  release(): Promise<void>
+}
+
+/**
+ * Takes the kernel lock of a staging directory, or resolves to undefined if it is held. The file is beside the
+ * directory, because Windows cannot rename a directory that has an open file.
+ */
+export async function lockStaging(fs: FileSystem, directory: string): Promise<StagingLock | undefined> {
+  const path = `${directory}.lock`
+  const removeFile = async () => void (await succeeds(fs.unlink(path)))
+
+  let lock: FileLock | undefined
+  try {
+    lock = await fs.lock(path, '')
+  } catch (error) {
+    // An I/O error is a system error. A WalError means that locks are not supported.
+    if (error instanceof WalError) return { isExclusive: false, release: removeFile }
+    throw error
+  }
+  if (lock === undefined) return undefined
+
+  return {
+    isExclusive: true,
+    async release() {
+      // After the release, the file may be the next run's lock, and deleting it would let a third run in.
+      // Windows refuses to delete a locked file, so the opposite order is both necessary and safe there.
+      if (!fs.cannotReadLockedFile) await removeFile()
+      await succeeds(lock.release())
+      if (fs.cannotReadLockedFile) await removeFile()
+    },
+  }
+}

@@ -1,0 +1,84 @@
+import { expect, it, vi } from 'vitest'
+import { backupWal } from '../../../src/admin/backup.js'
+import { openWal, text, WalError } from '../../../src/index.js'
+import { restoreWal, shipWal } from '../../../src/ship/index.js'
+import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { succeeds } from '../../../src/util/promises.js'
+import { walError } from '../../helpers/waiting.js'
+import { MemoryStore } from '../../ship/memory-store.js'
+
+const encoding = text()
+
+async function setup() {
+  const fileSystem = new SimulatedFileSystem()
+  const store = new MemoryStore()
+  await using wal = await openWal('/log', { encoding, fileSystem })
+  await wal.appendBatch(['a', 'b'])
+  const sender = wal.consumer('sender')
+  sender.seek(2)
+  await sender.checkpoint()
+  await (await shipWal(wal, store)).close()
+  return { fileSystem, store }
+}
+
+it('lets one of two promotions succeed, whenever the second starts', async () => {
+  for (let startAt = 1, count = 1; startAt <= count; startAt++) {
+    const { fileSystem, store } = await setup()
+    const results: boolean[] = []
+    const promote = async () => {
+      results.push(await succeeds(restoreWal(store, '/restored', { fileSystem, promote: true })))
+    }
+    count = 0
+    fileSystem.slow = () => (++count === startAt ? promote() : undefined)
+    await promote()
+    fileSystem.slow = undefined
+
+    expect(results.filter(Boolean)).toHaveLength(1)
+    expect((await fileSystem.list('/')).sort()).toEqual(['log', 'restored'])
+    await using wal = await openWal('/restored', { encoding, fileSystem })
+    expect(await wal.replay().toArray()).toMatchObject([{ data: 'a' }, { data: 'b' }])
+    // This rejects if the failed promotion has fenced the other.
+    await (await shipWal(wal, store)).close()
+  }
+})
+
+it('refuses a backup while another has the same target', async () => {
+  const { fileSystem } = await setup()
+  const backUp = () => backupWal('/log', '/copy', { fileSystem })
+  let refusal: unknown
+  fileSystem.slow = async ({ kind, path }) => {
+    if (kind !== 'rename' || path !== '/copy.tmp') return
+    fileSystem.slow = undefined
+    refusal = await backUp().catch(error => error)
+  }
+
+  expect(await backUp()).toMatchObject({ lastIndex: 2 })
+  expect(refusal).toMatchObject({ code: 'WAL_IO', message: expect.stringContaining('is in progress') })
+})
+
+it('can be repeated after a kill while it clears an earlier run', async () => {
+  const { fileSystem } = await setup()
+  await fileSystem.createDirectory('/copy.tmp')
+  fileSystem.place('/copy.tmp/draft.tmp', Buffer.from('walrus-wal: unfinished backup to copy\n'))
+  await fileSystem.createDirectory('/copy.tmp/consumers')
+  fileSystem.place('/copy.tmp/consumers/sender', Buffer.from('old'))
+  const images: SimulatedFileSystem[] = []
+  fileSystem.slow = ({ path }) =>
+    void (path.endsWith('.tmp/draft.tmp') && images.push(fileSystem.killImage({ seed: 0 })))
+  await backupWal('/log', '/copy', { fileSystem })
+
+  expect(images).not.toEqual([])
+  for (const image of images) await backupWal('/log', '/copy', { fileSystem: image })
+})
+
+it("works without file locks, but then does not clear another run's directory", async () => {
+  const { fileSystem } = await setup()
+  vi.spyOn(fileSystem, 'lock').mockRejectedValue(new WalError('WAL_IO', 'Cannot lock'))
+  expect(await backupWal('/log', '/first', { fileSystem })).toMatchObject({ lastIndex: 2 })
+
+  await fileSystem.createDirectory('/copy.tmp')
+  fileSystem.place('/copy.tmp/draft.tmp', Buffer.from('walrus-wal: unfinished backup to copy\n'))
+  const error = await walError(backupWal('/log', '/copy', { fileSystem }), 'WAL_IO')
+  expect(error.message).toContain('no file locks')
+  expect(await fileSystem.list('/copy.tmp')).toEqual(['draft.tmp'])
+})
