@@ -1,0 +1,18 @@
+import { fromRoot } from '../helpers/project.js'
+import { readProjectFile } from '../helpers/project-files.js'
+
+const CLI = fromRoot(JSON.parse(readProjectFile('package.json')).bin['walrus-wal'])
+
+/** Makes a shell use this Node.js for `node`, and this build for `npx walrus-wal`. */
+export const SHELL_PRELUDE = `node() { '${process.execPath}' "$@"; }\nnpx() { shift; node '${CLI}' "$@"; }`
+
+/** The text under a heading of the page on backups, up to the next heading. */
+export function sectionOf(heading: string): string {
+  const sections = readProjectFile('docs/operations/backup.md').split(/^#+ /m)
+  return sections.find(text => text.startsWith(`${heading}\n`))!
+}
+
+/** The blocks of shell commands under a heading. */
+export function commandsOf(heading: string): string[] {
+  return Array.from(sectionOf(heading).matchAll(/```sh\n(.*?)```/gs), ([, code]) => code!)
+}

@@ -1,0 +1,53 @@
+// The README's application with retention, an archive, two views and a consumer. It stores the requests `first` to
+// `last`, of two sales each, and stops. With `dies`, it keeps storing requests and is killed once `last` is shipped.
+import { appendFileSync } from 'node:fs'
+import { DatabaseSync } from 'node:sqlite'
+import { json, openWal, readModel } from 'walrus-wal'
+import { s3, shipWal } from 'walrus-wal/ship'
+
+const { first = 1, last = 0, prefix, dies, erases = [], from } = JSON.parse(process.argv[2])
+const readers = ['totals-1', 'buyers-1', 'mailer']
+const retention = { maxSegments: 3, holdForConsumers: readers }
+const wal = await openWal('sales', { encoding: json(), retention })
+const shipper =
+  prefix && (await shipWal(wal, s3({ bucket: 'backups', prefix }), { intervalMs: 20, retentionGraceMs: 0 }))
+
+const database = new DatabaseSync('views.db', { timeout: 10_000 })
+database.exec(`PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
+  CREATE TABLE IF NOT EXISTS totals (item TEXT PRIMARY KEY, sold INTEGER); CREATE TABLE IF NOT EXISTS buyers (key, email)`)
+const add = database.prepare('INSERT INTO totals VALUES (?, 1) ON CONFLICT DO UPDATE SET sold = sold + 1')
+const running = [
+  readModel(wal, 'totals-1', { database, from, tables: ['totals'], apply: ({ data }) => add.run(data.item) }).run(),
+  readModel(wal, 'buyers-1', {
+    database,
+    from,
+    tables: ['buyers'],
+    apply: ({ key, data }) => database.prepare('INSERT INTO buyers VALUES (?, ?)').run(key, data.email),
+    onDelete: key => database.prepare('DELETE FROM buyers WHERE key = ?').run(key),
+  }).run(),
+  wal.consumer('mailer').run(entries => appendFileSync('../mail', entries.map(({ key }) => `${key}\n`).join(''))),
+]
+
+async function store(request) {
+  const sale = { item: 'tea', email: `buyer-${request}@example.org` }
+  await wal.appendBatch([sale, sale], { key: `request-${request}`, expectedVersion: 0 }).catch(error => {
+    if (error.code !== 'WAL_WRONG_EXPECTED_VERSION') throw error
+  })
+  if (request % 10 === 0) await wal.rotate()
+}
+
+for (const key of erases) await wal.deleteKey(key, { item: 'erased' })
+for (let request = first; request <= last; request++) await store(request)
+await Promise.all(readers.map(name => wal.waitForProcessed(name, wal.lastIndex)))
+// Retention runs in the background, and leaves less than three full segments.
+while (wal.lastIndex - wal.firstIndex + 1 >= 60) await new Promise(resolve => setTimeout(resolve, 10))
+await shipper?.flush()
+if (erases.length > 0) await wal.compact()
+
+if (dies) {
+  await Promise.race([1, 2, 3, 4, 5].map(offset => store(last + offset)))
+  process.kill(process.pid, 'SIGKILL')
+}
+await wal.close()
+await Promise.all(running)
+database.close()

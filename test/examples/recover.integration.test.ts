@@ -1,0 +1,264 @@
+// Follows each row of the table in docs/operations/backup.md, with the page's own commands, against MinIO.
+import { execFile } from 'node:child_process'
+import { randomUUID } from 'node:crypto'
+import * as fs from 'node:fs'
+import { join } from 'node:path'
+import { promisify } from 'node:util'
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { json, openWal, project } from 'walrus-wal'
+import { copyWal, inspectWal } from 'walrus-wal/admin'
+import { pruneArchive, s3 } from 'walrus-wal/ship'
+import { commandsOf, SHELL_PRELUDE, sectionOf } from '../docs/backup-page.js'
+import { sample } from '../docs/programs.js'
+import { HAS_SQLITE } from '../helpers/platform.js'
+import { fromRoot, projectRoot } from '../helpers/project.js'
+import { bucket, credentials, S3Server } from '../ship/s3-server.js'
+import { workingDirectory } from './harness.js'
+
+const server = new S3Server('minio')
+const encoding = json()
+const PREPARE = 'Prepare for the loss of a machine'
+
+/** What a user adds to 'projections/recover.ts' for a second view, and a way to kill the program at an entry. */
+const SECOND_VIEW = `database.exec('CREATE TABLE IF NOT EXISTS buyers (key, email)')
+views['buyers-1'] = {
+  database,
+  tables: ['buyers'],
+  from: 'start',
+  apply({ index, key, data }) {
+    if (index === Number(process.env.KILL_AT)) process.kill(process.pid, 'SIGKILL')
+    database.prepare('INSERT INTO buyers VALUES (?, ?)').run(key, data.email)
+  },
+  onDelete: key => database.prepare('DELETE FROM buyers WHERE key = ?').run(key),
+}
+`
+
+class Machine {
+  readonly cwd = join(workingDirectory(), 'machine')
+  /** The archive's prefix in the bucket, if there is one. */
+  readonly prefix: string | undefined
+
+  constructor({ hasArchive }: { hasArchive: boolean }) {
+    this.prefix = hasArchive ? randomUUID() : undefined
+    fs.mkdirSync(this.path('node_modules'), { recursive: true })
+    fs.mkdirSync(this.path('../backups'))
+    fs.symlinkSync(projectRoot, this.path('node_modules/walrus-wal'))
+    fs.writeFileSync(this.path('reposition.mts'), sample('operations/backup.md', 'entryId('))
+  }
+
+  static async withArchive(): Promise<Machine> {
+    const machine = new Machine({ hasArchive: true })
+    await machine.follow(PREPARE)
+    const program = fs
+      .readFileSync(machine.path('recover.mts'), 'utf8')
+      .replace("prefix: 'sales'", `prefix: '${machine.prefix}'`)
+      .replace('// ---- The rest', `${SECOND_VIEW}$&`)
+    fs.writeFileSync(machine.path('recover.mts'), program)
+    return machine
+  }
+
+  path(name: string): string {
+    return join(this.cwd, name)
+  }
+
+  /** Resolves with the output. If a command fails, it rejects with its stderr. */
+  async shell(commands: string): Promise<string> {
+    const env = {
+      PATH: process.env['PATH'],
+      AWS_ACCESS_KEY_ID: credentials.accessKeyId,
+      AWS_SECRET_ACCESS_KEY: credentials.secretAccessKey,
+      AWS_ENDPOINT_URL: server.endpoint,
+      AWS_REGION: 'us-east-1',
+    }
+    const script = commands
+      .replaceAll(' /backups/', ' ../backups/')
+      .replaceAll('s3://backups/sales', `s3://backups/${this.prefix}`)
+    const options = { cwd: this.cwd, env, timeout: 100_000 }
+    const { stdout, stderr } = await promisify(execFile)('sh', ['-ec', `${SHELL_PRELUDE}\n${script}`], options)
+    return stdout + stderr
+  }
+
+  follow(heading: string, block = 0): Promise<string> {
+    return this.shell(commandsOf(heading)[block]!)
+  }
+
+  /** Runs the application with the requests `first` to `last`. */
+  serve(first: number, last: number, options: object = {}): Promise<string> {
+    const argument = JSON.stringify({ first, last, prefix: this.prefix, ...options })
+    return this.shell(`exec '${process.execPath}' '${fromRoot('test/examples/recover-application.mjs')}' '${argument}'`)
+  }
+
+  async reposition(lastIndex: number | string): Promise<void> {
+    const command = commandsOf('Continue in a copy of the log')[0]!.replace('LAST_INDEX', `${lastIndex}`)
+    await this.shell(command + command.replace('totals-1', 'buyers-1'))
+  }
+
+  async query(sql: string): Promise<unknown> {
+    const { DatabaseSync } = await import('node:sqlite')
+    const database = new DatabaseSync(this.path('views.db'))
+    const row = database.prepare(sql).get()
+    database.close()
+    return row
+  }
+
+  async expectSales(sold: number, buyers = sold): Promise<void> {
+    const sql = "SELECT sold, (SELECT count(*) FROM buyers) AS buyers FROM totals WHERE item = 'tea'"
+    expect(await this.query(sql)).toEqual({ sold, buyers })
+  }
+}
+
+describe.runIf(HAS_SQLITE)('the table of what is left', { timeout: 240_000 }, () => {
+  beforeAll(() => server.start(), 60_000)
+  afterAll(() => server.stop())
+
+  it('restores from the archive after two machines in a row are lost under traffic', async () => {
+    const machine = await Machine.withArchive()
+    for (const last of [60, 120]) {
+      // The clients repeat the requests that got no answer.
+      await expect(machine.serve(last - 59, last, { dies: true })).rejects.toMatchObject({ signal: 'SIGKILL' })
+      await machine.shell('rm -r sales views.db*')
+      await machine.follow('Restore from the archive')
+      expect((await inspectWal(machine.path('sales'))).firstIndex).toBeGreaterThan(1)
+    }
+
+    await machine.serve(121, 130)
+    await machine.expectSales(260)
+    expect(new Set(fs.readFileSync(machine.path('../mail'), 'utf8').trim().split('\n')).size).toBe(130)
+  })
+
+  it('rebuilds views from the archive through kills, without erased keys', async () => {
+    const machine = await Machine.withArchive()
+    await machine.serve(1, 20)
+    await machine.serve(21, 80, { erases: ['request-1'] })
+    await machine.serve(81, 82, { erases: ['request-2'] })
+    await machine.shell('rm views.db*')
+    await expect(machine.serve(83, 83)).rejects.toThrow('examples/projections/recover.ts')
+
+    // The first entry is only in the archive, and the second is in the log.
+    for (const index of [30, 166])
+      await expect(machine.shell(`export KILL_AT=${index}; node recover.mts`)).rejects.toThrow()
+    await machine.follow('Rebuild views from the archive')
+    expect(fs.readdirSync(machine.cwd).filter(name => /^(sales|views)/.test(name))).toEqual(['sales', 'views.db'])
+    expect(fs.readFileSync(machine.path('views.db'), 'latin1')).not.toMatch(/buyer-[12]@/)
+
+    await machine.serve(83, 90)
+    await machine.expectSales(180, 176)
+  })
+
+  it('needs an older copy of the views if the archive is pruned, and refuses views that are ahead', async () => {
+    const machine = await Machine.withArchive()
+    await machine.serve(1, 40)
+    await machine.serve(41, 90)
+    await machine.follow(PREPARE, 1)
+    const store = s3({ bucket, prefix: machine.prefix, endpoint: server.endpoint, region: 'us-east-1', credentials })
+    await pruneArchive(store, { maxAgeMs: 1 })
+    await machine.serve(91, 155)
+    await machine.serve(156, 157, { prefix: undefined })
+
+    await machine.shell('rm -r sales')
+    await expect(machine.follow('Restore from the archive')).rejects.toThrow('totals-1 has entries that the log lacks')
+    await machine.follow('Rebuild views from the log')
+    await expect(machine.follow('Rebuild views from the archive')).rejects.toThrow(
+      'totals-1 needs entry 1, but the archive',
+    )
+
+    await machine.follow('Restore only the view')
+    await machine.follow('Rebuild views from the archive')
+    await machine.serve(156, 160)
+    await machine.expectSales(320)
+  })
+
+  it('rebuilds a view of project() from the archive', async () => {
+    const machine = await Machine.withArchive()
+    await machine.serve(1, 60)
+    const { firstIndex } = await inspectWal(machine.path('sales'))
+    const [, command] = /`(walrus-wal restore .*?)N`/.exec(sectionOf('Rebuild views from the archive'))!
+    await machine.shell(`npx ${command}${firstIndex - 1}`)
+
+    const view = { count: 0, position: null as string | null }
+    for (const directory of ['history', 'sales']) {
+      const wal = await openWal(machine.path(directory), { encoding })
+      const running = project(wal, 'totals-1', {
+        readPosition: async () => view.position,
+        async apply(entries) {
+          const { position, previousPosition } = entries
+          if (previousPosition !== view.position) return false
+          Object.assign(view, { count: view.count + entries.length, position })
+          return true
+        },
+      })
+      await Promise.race([running, expect.poll(() => `${view.position}`).toMatch(new RegExp(`^${wal.lastIndex}-`))])
+      await wal.close()
+      await running
+    }
+    expect(view.count).toBe(120)
+  })
+
+  it('restores both, is fenced until the rollback, and can use the archive afterwards', async () => {
+    const machine = await Machine.withArchive()
+    await machine.serve(1, 55)
+    await machine.follow('Back up a log and its view')
+    await machine.serve(56, 100)
+
+    await machine.follow('Restore both')
+    await expect(machine.serve(56, 110)).rejects.toThrow('WAL_FENCED')
+    await machine.follow('Restore both', 1)
+    await machine.serve(56, 110)
+    await machine.expectSales(220)
+
+    await machine.shell('rm -r sales views.db*')
+    await machine.follow('Restore from the archive')
+    await machine.expectSales(220)
+  })
+
+  it('rebuilds from the log, restores only the view, and continues at the oldest entry once that is too old', async () => {
+    const machine = new Machine({ hasArchive: false })
+    await machine.serve(1, 5)
+    await machine.follow('Back up a log and its view')
+    await machine.follow('Rebuild views from the log')
+    await machine.serve(6, 10)
+    await machine.expectSales(20)
+
+    await machine.follow('Restore only the view')
+    await machine.serve(11, 65)
+    await machine.expectSales(130)
+
+    await machine.follow('Restore only the view')
+    await expect(machine.serve(66, 66)).rejects.toThrow("lost: 'before'")
+    const { firstIndex } = await inspectWal(machine.path('sales'))
+    const update = /`(UPDATE .*?)`/.exec(sectionOf('Continue at the oldest entry'))![1]!
+    for (const name of ['totals-1', 'buyers-1']) await machine.query(update.replace('totals-1', name))
+    await machine.serve(66, 66, { from: 'start' })
+    await machine.serve(67, 67)
+    await machine.expectSales(10 + 134 - (firstIndex - 1))
+  })
+
+  it.each([101, 111])('skips nothing if views at 110 continue in a copy of entries %i to 120', async startIndex => {
+    const machine = new Machine({ hasArchive: false })
+    await machine.serve(1, 55)
+    await machine.shell('mv sales original')
+    const original = await openWal(machine.path('original'), { encoding })
+    await original.appendBatch(Array(10).fill({ item: 'tea', email: '' }), { key: 'late' })
+    await original.truncateBefore(startIndex)
+    const copy = await openWal(machine.path('sales'), { encoding, startIndex })
+    await copyWal(original, copy)
+    await Promise.all([original.close(), copy.close()])
+
+    await machine.reposition(120)
+    await machine.serve(61, 62)
+    await machine.expectSales(124)
+  })
+
+  it('keeps a view that is ahead, which is too high by exactly the lost entries', async () => {
+    const machine = new Machine({ hasArchive: false })
+    await machine.serve(1, 52)
+    await machine.follow('Back up a log and its view')
+    await machine.serve(53, 54)
+    const printed = await machine.shell('rm -r sales; npx walrus-wal restore /backups/monday/sales sales')
+    await expect(machine.serve(53, 58)).rejects.toThrow("lost: 'after'")
+
+    await machine.reposition(/entries \d+\D+(\d+)/.exec(printed)![1]!)
+    await machine.serve(53, 58)
+    await machine.expectSales(116 + 4)
+  })
+})
