@@ -67,9 +67,10 @@ it('waits for a read in flight', async () => {
   const follower = await followWal('/log', { fileSystem })
   await follower.catchUp()
   const delayed = delayNext()
-  follower.get(1).catch(() => undefined)
+  const reading = follower.get(1)
   await delayed
   await follower.close()
+  expect(await Promise.race([reading, 'pending'])).toMatchObject({ index: 1 })
   await expectNoIo()
 })
 
