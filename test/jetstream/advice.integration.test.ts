@@ -15,7 +15,7 @@ it('names the limit of a full JetStream stream in health()', async () => {
   const wal = await openWriter(nats.nc, uniqueName(), { maxBytes: 200_000 })
   const paused = once(wal, 'pause')
   while (wal.status === 'open') await Promise.race([wal.append('x'.repeat(10_000)), paused])
-  expect(health(wal).reasons).toEqual([expect.stringContaining('raise the limit')])
+  expect(health(wal).reasons).toEqual([expect.stringContaining('max_bytes (200000)')])
 })
 
 it('names max_payload for an entry that is too large', async () => {
