@@ -5,18 +5,18 @@ import { closeSync, constants, openSync, writeSync } from 'node:fs'
 import { open } from 'node:fs/promises'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { median, payloads } from '../lib/data.mjs'
+import { median, payloads, times } from '../lib/data.mjs'
 
-const ENTRIES = 200
+const COMMITS = 200
 const PREALLOCATED_BYTES = 8 * 2 ** 20
 
 async function logWriter({ walrus, directory, after }) {
   const wal = await walrus.openWal(directory, { encoding: walrus.json() })
   after(() => wal.close())
-  return data => wal.append(data)
+  return batch => (batch.length === 1 ? wal.append(batch[0]) : wal.appendBatch(batch))
 }
 
-/** Appends a line durably, and then publishes the length of the file. */
+/** Appends lines durably, and then publishes the length of the file. */
 async function writerByHand({ directory, after }) {
   const log = await open(join(directory, 'log'), constants.O_CREAT | constants.O_WRONLY | constants.O_DSYNC)
   const lengthFile = openSync(join(directory, 'length'), 'w')
@@ -24,14 +24,15 @@ async function writerByHand({ directory, after }) {
   await log.write(Buffer.alloc(PREALLOCATED_BYTES))
 
   const length = new Float64Array(1)
-  return async data => {
-    length[0] += (await log.write(`${JSON.stringify(data)}\n`, length[0])).bytesWritten
+  return async batch => {
+    const lines = batch.map(data => `${JSON.stringify(data)}\n`).join('')
+    length[0] += (await log.write(lines, length[0])).bytesWritten
     writeSync(lengthFile, length, 0, 8, 0)
   }
 }
 
 /** `pick({ delaysMs, cpuMs })` returns the figure of a round. */
-function contenders(pauseMs, pick) {
+function contenders({ pauseMs, perCommit }, pick) {
   const contender = isByHand => async context => {
     const append = await (isByHand ? writerByHand(context) : logWriter(context))
     const config = { isByHand, root: context.root, directory: context.directory }
@@ -43,17 +44,17 @@ function contenders(pauseMs, pick) {
     await reply()
 
     async function round() {
-      follower.send(ENTRIES)
+      follower.send(COMMITS * perCommit)
       await reply()
       const report = reply()
       const starts = []
-      for (let seq = 0; seq < ENTRIES; seq++) {
+      for (let seq = 0; seq < COMMITS * perCommit; seq += perCommit) {
         starts.push(Number(process.hrtime.bigint()))
-        await append({ seq, ...payloads.json(seq) })
+        await append(times(perCommit, i => ({ seq: seq + i, ...payloads.json(seq + i) })))
         if (pauseMs > 0) await sleep(pauseMs)
       }
       const { arrivals, cpuMs } = await report
-      return pick({ delaysMs: arrivals.map((arrival, seq) => (arrival - starts[seq]) / 1e6), cpuMs })
+      return pick({ delaysMs: starts.map((start, i) => (arrivals[i * perCommit] - start) / 1e6), cpuMs })
     }
 
     // One round of warm-up is too few entries for V8 to optimize the follower.
@@ -69,13 +70,13 @@ export const followers = [
     title: 'From `append()` to a tail in another process, median',
     unit: 'ms',
     target: 7,
-    contenders: contenders(0, ({ delaysMs }) => median(delaysMs)),
+    contenders: contenders({ pauseMs: 0, perCommit: 1 }, ({ delaysMs }) => median(delaysMs)),
   },
   {
     name: 'follower-cpu',
-    title: 'That tail per commit, with one about every 4 ms',
+    title: 'That tail per commit of 10 entries, with one about every 4 ms',
     unit: 'ms CPU',
     target: 4.8,
-    contenders: contenders(3, ({ cpuMs }) => cpuMs / ENTRIES),
+    contenders: contenders({ pauseMs: 3, perCommit: 10 }, ({ cpuMs }) => cpuMs / COMMITS),
   },
 ]
