@@ -33,7 +33,7 @@ async function build<T>(wal: Wal<T>, joinsChunks: boolean, lastIndex = wal.lastI
     },
   }
   const options = { signal: stopping.signal, retry: { minDelayMs: 1, maxDelayMs: 1 } }
-  const error = await keepView(wal, `joins-${joinsChunks}`, view, options).catch(error => error)
+  const error = await keepView(settings => wal.consumer('view', settings), view, options).catch(error => error)
   return { calls, applied: calls.flat(), error }
 }
 
