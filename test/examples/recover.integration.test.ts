@@ -11,7 +11,7 @@ import { pruneArchive, s3 } from 'walrus-wal/ship'
 import { commandsOf, SHELL_PRELUDE, sectionOf } from '../docs/backup-page.js'
 import { sample } from '../docs/programs.js'
 import { HAS_SQLITE } from '../helpers/platform.js'
-import { fromRoot, projectRoot } from '../helpers/project.js'
+import { assertBuildIsFresh, fromRoot, projectRoot } from '../helpers/project.js'
 import { bucket, credentials, S3Server } from '../ship/s3-server.js'
 import { workingDirectory } from './harness.js'
 
@@ -108,6 +108,7 @@ class Machine {
 }
 
 describe.runIf(HAS_SQLITE)('the table of what is left', { timeout: 240_000 }, () => {
+  beforeAll(assertBuildIsFresh)
   beforeAll(() => server.start(), 60_000)
   afterAll(() => server.stop())
 

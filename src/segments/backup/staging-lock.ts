@@ -1,4 +1,3 @@
-import { WalError } from '../../core/errors.js'
 import type { FileLock, FileSystem } from '../../file-system/types.js'
 import { succeeds } from '../../util/promises.js'
 
@@ -21,8 +20,8 @@ export async function lockStaging(fs: FileSystem, directory: string): Promise<St
   try {
     lock = await fs.lock(path, '')
   } catch (error) {
-    // An I/O error is a system error. A WalError means that locks are not supported.
-    if (error instanceof WalError) return { isExclusive: false, release: removeFile }
+    // An I/O error has an errno. Any other means that locks are not supported, or that the runtime forbids them.
+    if ((error as NodeJS.ErrnoException).errno === undefined) return { isExclusive: false, release: removeFile }
     throw error
   }
   if (lock === undefined) return undefined

@@ -71,9 +71,12 @@ it('can be repeated after a kill while it clears an earlier run', async () => {
   for (const image of images) await backupWal('/log', '/copy', { fileSystem: image })
 })
 
-it("works without file locks, but then does not clear another run's directory", async () => {
+it.each([
+  new WalError('WAL_IO', 'Cannot lock'),
+  Object.assign(new Error('Access has been restricted'), { code: 'ERR_ACCESS_DENIED' }),
+])("works without file locks ($code), but then does not clear another run's directory", async failure => {
   const { fileSystem } = await setup()
-  vi.spyOn(fileSystem, 'lock').mockRejectedValue(new WalError('WAL_IO', 'Cannot lock'))
+  vi.spyOn(fileSystem, 'lock').mockRejectedValue(failure)
   expect(await backupWal('/log', '/first', { fileSystem })).toMatchObject({ lastIndex: 2 })
 
   await fileSystem.createDirectory('/copy.tmp')
