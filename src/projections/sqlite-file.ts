@@ -21,6 +21,7 @@ const isIoError = (error: unknown) => reasonOf(error).includes('I/O error')
  */
 const LOCK_GAP_MS = 5
 const LOCK_POLL_MS = 3
+const MAX_BACKOFF_MS = 100
 const EMPTY_WAL_POLL_MS = 100
 
 /** By default, SQLite starts its -wal file over after about 4 MiB. On a full disk, the view needs that room to go on. */
@@ -49,6 +50,8 @@ export class SqliteFile {
   readonly #path: string
   readonly #isWalMode: boolean
   #hasEmptiedWal = false
+  /** Counts the transactions that have got the write lock. */
+  #transactionCount = 0
   /** The size of a -wal file that cannot be emptied, above which its growth is reported. */
   #reportAboveBytes: number | undefined
 
@@ -117,6 +120,7 @@ export class SqliteFile {
    */
   async whenUnlocked<Result>(work: () => Result): Promise<Result> {
     let deadline: number | undefined
+    let delayMs = LOCK_POLL_MS
     for (;;) {
       await this.#ownTurn()
       if (lockGaps.has(this.#path)) {
@@ -124,6 +128,7 @@ export class SqliteFile {
         continue
       }
 
+      const countBefore = this.#transactionCount
       try {
         return this.#sharingLock(() => this.#waitingAtMost(0, work))
       } catch (error) {
@@ -131,7 +136,12 @@ export class SqliteFile {
         deadline ??= systemClock.monotonic() + this.#busyTimeoutMs
         if (systemClock.monotonic() >= deadline) throw error
       }
-      await sleep(LOCK_POLL_MS)
+
+      // A transaction can meet a lock after all its work, as when a query blocks the commit of a rollback journal.
+      // Repeating that at every poll would keep the event loop busy.
+      const wasRolledBack = this.#transactionCount > countBefore
+      delayMs = wasRolledBack ? Math.min(2 * delayMs, MAX_BACKOFF_MS) : LOCK_POLL_MS
+      await sleep(delayMs)
     }
   }
 
@@ -181,6 +191,7 @@ export class SqliteFile {
     let isCommitting = false
     try {
       return inTransaction(this.#database, () => {
+        this.#transactionCount++
         const result = work()
         isCommitting = true
         return result

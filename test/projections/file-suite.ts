@@ -284,6 +284,32 @@ export function fileSuite(connect: (path: string) => Database): void {
     expect(events.slice(0, 5)).toEqual(['transaction', 'waiter', 'transaction', 'waiter', 'transaction'])
   })
 
+  it('rebuilds under a new name in another file, while a write holds the old one', async () => {
+    const { wal, path, open, append } = await setUp()
+    const old = sumsIn(open(), wal)
+    await append().then(old.catchUp).then(append)
+    open().exec('BEGIN IMMEDIATE')
+    const database = open(`${path}.next`)
+    database.exec('CREATE TABLE sums (n)')
+    const apply = () => database.exec('INSERT INTO sums VALUES (1)')
+    await readModel(wal, 'sums-2', { database, tables: ['sums'], apply }).catchUp()
+    expect([old.stored(), ask(database, 'SELECT count(*) FROM sums')]).toEqual([1, 2])
+  })
+
+  it('backs off if a lock has rolled back its work, instead of repeating that at every poll', async () => {
+    const { wal, open, append } = await setUp('DELETE')
+    const [database, reader] = [open(), open()]
+    database.exec('PRAGMA busy_timeout = 40000; CREATE TABLE lines (text)')
+    let attempts = 0
+    function apply() {
+      if (++attempts === 6) setTimeout(() => reader.exec('COMMIT'), 80)
+    }
+    const model = readModel(wal, 'lines', { database, tables: ['lines'], apply })
+    reader.exec('BEGIN; SELECT * FROM lines')
+    await append().then(model.catchUp)
+    expect(attempts).toBe(7)
+  })
+
   it('neither locks nor checkpoints an attached database', async () => {
     const { wal, path, open, append } = await setUp()
     const [database, other] = [open(), open(`${path}.other`)]
