@@ -52,7 +52,8 @@ function lockDatabase(file: string): DatabaseSync {
 }
 
 function listViews(database: DatabaseSync): View[] {
-  const all = database.prepare('SELECT name, position FROM walrus_position').all() as View[]
+  // A name that starts with a dot is no view, but the record of a failed sync.
+  const all = database.prepare("SELECT name, position FROM walrus_position WHERE name NOT LIKE '.%'").all() as View[]
   return all.filter(({ name }) => !args.values.skip?.includes(name))
 }
 

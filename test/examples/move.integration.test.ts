@@ -38,9 +38,8 @@ async function applied(wal: Wal<unknown>, file: string, name: string) {
 
 /** A log of 101 entries, with the view 'behind' at 40, the consumer 'mail' at 70, and the view 'level' at the end. */
 async function application() {
-  const [cwd, name] = [workingDirectory(), uniqueName()]
-  const file = join(cwd, 'views.db')
-  const source = await openWal(join(cwd, 'log'), { encoding })
+  const { file, move, openCopy } = destination()
+  const source = await openWal(join(file, '../log'), { encoding })
   onTestFinished(() => source.close())
   await upload(source, 40)
   await applied(source, file, 'behind')
@@ -49,7 +48,13 @@ async function application() {
   await applied(source, file, 'level')
   await using mail = source.consumer('mail')
   await mail.checkpoint(70)
+  return { source, file, move, openCopy }
+}
 
+/** Moves the directory 'log' beside `file`. */
+function destination() {
+  const [cwd, name] = [workingDirectory(), uniqueName()]
+  const file = join(cwd, 'views.db')
   async function move({ more = [] as string[], preload = '' } = {}) {
     const flags = ['--experimental-strip-types', '--import', `data:text/javascript,${encodeURIComponent(preload)}`]
     const args = [fromRoot('examples', 'three-hosts/move.ts'), `127.0.0.1:${nats.server.port}`, 'log', name, 'views.db']
@@ -57,7 +62,7 @@ async function application() {
     return { ...outcome, file: join(cwd, /moved-\S+/.exec(outcome.output)?.[0] ?? '') }
   }
   const openCopy = () => openJetStreamWal(nats.nc, name, { encoding, durability: 'disk', createIfMissing: false })
-  return { source, file, move, openCopy }
+  return { file, move, openCopy }
 }
 
 async function expectCompleteMove({ move, openCopy }: Awaited<ReturnType<typeof application>>) {
@@ -116,7 +121,36 @@ it('does not report success if a consumer has lost its place', async () => {
   await source.consumer('mail').checkpoint(await source.append('milk'))
   await source.truncateAfter(101)
   await source.close()
-  expect(await move()).toMatchObject(refusal("Repair the consumer 'mail'"))
+  const outcome = await move()
+  expect(outcome).toMatchObject(refusal("Repair the consumer 'mail'"))
+  expect(outcome.output).not.toContain('continue at index 103')
+})
+
+it('moves a database that has recorded a failed sync', async () => {
+  const app = await application()
+  await app.source.close()
+  const database = new DatabaseSync(app.file)
+  database.exec("INSERT INTO walrus_position VALUES ('.failed-sync', '[]', '', NULL)")
+  database.close()
+  await expectCompleteMove(app)
+})
+
+it('moves the backup of a trimmed JetStream log with its view, and without a deleted key', async () => {
+  const { file, move, openCopy } = destination()
+  await using original = await openJetStreamWal(nats.nc, uniqueName(), { encoding, durability: 'disk' })
+  await original.append('tea')
+  await original.append('secret', { key: 'ada' })
+  await original.deleteKey('ada', 'deleted')
+  await applied(original, file, 'level')
+  await original.truncateBefore(2)
+  await original.backup(join(file, '../log'))
+  const { ended, output, file: movedFile } = await move()
+  expect(ended, output).toBe(0)
+
+  await using copy = await openCopy()
+  await walError(copy.get(2), 'WAL_ERASED')
+  await copy.append('milk')
+  expect(await applied(copy, movedFile, 'level')).toEqual(range(1, 4))
 })
 
 it('can be repeated after a kill during the copy, a kill between two views, and a success', async () => {
