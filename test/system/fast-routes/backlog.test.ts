@@ -6,6 +6,7 @@ import { type Entry, json, type Wal } from '../../../src/index.js'
 import { keepView } from '../../../src/projections/keep-view.js'
 import type { View } from '../../../src/projections/view.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { fakeLogger } from '../../helpers/fake-logger.js'
 import { openLog } from '../../helpers/open-log.js'
 import { useTuning } from '../../helpers/use-tuning.js'
 import { walError } from '../../helpers/waiting.js'
@@ -62,10 +63,12 @@ test('large entries are not joined', async () => {
 
 test.each([true, false])('a view stops before the batch of an undecodable entry (joined: %s)', async joins => {
   const upcast = (data: unknown) => (data === 'entry 40' ? expect.fail('bad') : (data as string))
-  await using wal = await openLog(new SimulatedFileSystem(), { encoding: json({ upcast }) })
+  const { logger, lines } = fakeLogger()
+  await using wal = await openLog(new SimulatedFileSystem(), { logger, encoding: json({ upcast }) })
   await fill(wal)
   const { applied, error } = await build(wal, joins)
   expect([applied.length, error.code, error.index]).toEqual([38, 'WAL_INVALID_ENTRY', 40])
+  expect(JSON.stringify(lines)).not.toContain('splitting')
 })
 
 test.each([true, false])('a view gets the entries before corrupt bytes (joined: %s)', async joins => {
