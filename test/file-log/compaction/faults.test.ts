@@ -197,7 +197,13 @@ it.each([
   ['stores no key table that hides the old file', false],
 ])('%s after a failed directory fsync and a restart', async (_, compacts) => {
   for (let seed = 0; seed < 4; seed++) {
-    const { fs, wal } = await deletedLog()
+    // Only one segment is rewritten. A later rename of the same temporary file would persist the failed one.
+    const fs = new SimulatedFileSystem()
+    const wal = await openLog(fs)
+    await wal.append('SECRET', { key: 'gone' })
+    await wal.append('public', { key: 'kept' })
+    await wal.rotate()
+    await wal.deleteKey('gone', 'tombstone')
     fs.onOperation = operation => {
       if (operation.kind !== 'rename' || !isTemporary(operation)) return
       fs.onOperation = undefined
