@@ -1,6 +1,8 @@
 import { expect, it } from 'vitest'
+import { sizes } from '../../../src/core/tuning.js'
 import { json, openWal } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { openLog } from '../../helpers/open-log.js'
 
 it.each(['never', { intervalMs: 60_000 }] as const)(
   'syncs the committed entries if the disk fills during close(), with sync: %j',
@@ -18,3 +20,20 @@ it.each(['never', { intervalMs: 60_000 }] as const)(
     await rebooted.close()
   },
 )
+
+it('does not bring back a discarded entry after close() and a power loss', async () => {
+  const fileSystem = new SimulatedFileSystem()
+  const wal = await openLog(fileSystem, { reserveBytes: 0, tuning: { ...sizes, commitMaxBytes: 2000 } })
+  // The first commit fits on the disk, but it shares its write with one that does not.
+  fileSystem.capacityBytes = fileSystem.usedBytes + 4096
+  const appends = Promise.allSettled([wal.append('small'), wal.append('large'.repeat(20_000))])
+  await new Promise(resolve => wal.once('pause', resolve))
+  await wal.close()
+  expect(await appends).toMatchObject([{ status: 'rejected' }, { status: 'rejected' }])
+
+  fileSystem.capacityBytes = Infinity
+  for (let seed = 0; seed < 10; seed++) {
+    await using rebooted = await openLog(fileSystem.crashImage({ seed }))
+    expect(rebooted.lastIndex).toBe(0)
+  }
+})
