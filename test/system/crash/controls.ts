@@ -277,7 +277,7 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'a wait succeeds after close() has discarded its entries',
     edits: [{ file: 'src/log/writing/log-writer.js', from: 'this.#discardError = error;', to: ';' }],
-    args: claims(6),
+    args: claims(1),
     isInCi: true,
   },
   {
@@ -307,7 +307,7 @@ export const CONTROLS: readonly Control[] = [
         to: 'get #isLeftBehind() { return false;',
       },
     ],
-    args: claims(4),
+    args: claims(8),
     isInCi: true,
   },
   {

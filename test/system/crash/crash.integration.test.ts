@@ -56,8 +56,8 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   })
 
   it('has stored what a promise claims at the moment when it resolves', async () => {
-    const args = ['--only', 'claims', '--states', '200', '--threads', '1']
-    expect(await runSimulation('copies checked against claims', 'main.js', ...args)).toBeGreaterThanOrEqual(200)
+    const args = ['--only', 'claims', '--states', '1000', '--threads', '1']
+    expect(await runSimulation('copies checked against claims', 'main.js', ...args)).toBeGreaterThanOrEqual(1000)
   })
 
   it('returns the original data or a WalError after a bit flip', async () => {

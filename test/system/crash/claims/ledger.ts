@@ -46,6 +46,8 @@ export class Ledger {
   readonly accepted: Value[] = []
   /** The values whose call has said that nothing was appended. */
   readonly refused: Value[] = []
+  /** The keys of the committed entries, by index. */
+  readonly keys = new Map<number, string | undefined>()
   readonly cuts = new Set<Cut>()
   /** Set once an I/O error has been injected. It can cost what was only committed. */
   hasFault = false
@@ -112,8 +114,11 @@ export class Ledger {
   #learnIndexes({ firstIndex, lastIndex }: { firstIndex: number; lastIndex: number }): void {
     for (let index = firstIndex; index <= lastIndex; index++) {
       try {
-        this.#indexes.set(this.#wal.getSync(index).data.id, index)
+        const { data, key } = this.#wal.getSync(index)
+        this.#indexes.set(data.id, index)
+        this.keys.set(index, key)
       } catch {
+        this.keys.delete(index)
         this.#firstUnseenIndex = Math.min(this.#firstUnseenIndex, index)
       }
     }

@@ -1,8 +1,10 @@
 // Does any promise resolve before its data is as durable as documented? Up to 14 callers use the log at once, on a slow
 // disk that fills up or fails an fsync, and close() comes at any moment. Unlike the workloads, they include streams,
 // which do not tell when the log accepts an entry. So they have an oracle of their own, in ledger.ts.
+import { isClosing } from '../../../../src/core/status.js'
+import { follow } from '../../../../src/file-log/follow.js'
 import { openWith } from '../../../../src/file-log/open.js'
-import { json, type Wal, type WalError } from '../../../../src/index.js'
+import { json, type Wal, type WalError, type WalReader } from '../../../../src/index.js'
 import { SimulatedFileSystem } from '../../../../src/testing/simulated.js'
 import type { SimulatedOperation } from '../../../../src/testing/simulation/operation.js'
 import { ManualClock } from '../../../helpers/manual-clock.js'
@@ -12,6 +14,7 @@ import { asViolation, DIRECTORY, SILENT } from '../harness.js'
 import { Violation } from '../violation.js'
 import { callsOn, jitter, SOURCE_ERROR } from './calls.js'
 import { Ledger } from './ledger.js'
+import { read } from './reads.js'
 import { HOLDER, type Value, World } from './world.js'
 
 const EXPECTED_CODES = [
@@ -63,7 +66,8 @@ class Process {
   async run(): Promise<SimulatedFileSystem> {
     const { random } = this.#world
     await this.#open()
-    if (random.chance(0.3)) void this.#attempt('tail', () => this.#tail())
+    if (random.chance(0.5)) void this.#attempt('reader', () => this.#readFrom(this.#wal))
+    if (random.chance(0.4)) void this.#attempt('follower', () => this.#follow())
     const all = Object.entries(callsOn(this.#wal, this.ledger, this.#world))
     const calls = all.filter(([name]) => name === 'pipeline' || name === 'sync' || random.chance(0.65))
     for (let left = random.pick(2, 6, 14); left > 0; left--) void this.#attempt('caller', () => this.#call(calls))
@@ -137,16 +141,25 @@ class Process {
     }
   }
 
-  /** A tail that ends without an error claims to have delivered everything. */
-  async #tail(): Promise<void> {
-    const wal = this.#wal
-    const slowness = this.#world.random.pick(0, 10)
-    let lastIndex = wal.committedIndex
-    for await (const { index } of wal.tail({ from: lastIndex + 1 })) {
-      lastIndex = index
-      await turns(slowness)
+  /** Starts tails and replays at random moments, until `log` is being closed. */
+  async #readFrom(log: WalReader<Value>): Promise<void> {
+    const { random } = this.#world
+    for (let left = random.pick(1, 3, 6); left > 0 && !isClosing(log); left--) {
+      const way = random.pick('tail', 'tail', 'replay', 'reverse')
+      void this.#attempt(way, () => read(this.#wal, this.ledger, this.#world, { log, way }))
+      await turns(random.below(80))
     }
-    if (lastIndex < wal.committedIndex) throw new Violation(`a tail ended at ${lastIndex} of ${wal.committedIndex}`)
+  }
+
+  /** The follower is closed before, with or after the writer. */
+  async #follow(): Promise<void> {
+    const { random } = this.#world
+    const options = { encoding: json<never>(), fileSystem: this.#fs, logger: SILENT, pollIntervalMs: 5 }
+    const follower = (await follow(DIRECTORY, options, this.#clock)).wal as WalReader<Value>
+    await this.#readFrom(follower)
+    while (!this.#isClosing && this.#violation === undefined && random.chance(0.95)) await turns(10)
+    await turns(random.below(40))
+    await follower.close()
   }
 
   /** Lets retention delete, and starts a new consumer while it does. */
