@@ -18,6 +18,11 @@ const TESTS = {
     about: 'Power loss and faults at each I/O operation, and the claims fuzzer',
     commands: [compile('crash'), '--single-threaded-gc build/crash/test/system/crash/main.js'],
   },
+  states: {
+    about: 'Each call in each state of a log, with each sequel and sync policy: [-t PATTERN]',
+    commands: [`${VITEST} test/system/states/states.integration.test.ts`],
+    env: inFull,
+  },
   corruption: {
     about: 'Flipped bits, swapped files and invalid headers',
     commands: [compile('crash'), 'build/crash/test/system/crash/structure/main.js --count 100000'],

@@ -179,24 +179,6 @@ describe('close() on a full disk', () => {
     expect((await again.get(2)).data).toBe('next')
     await again.close()
   })
-
-  it.each(['truncateAfter', 'rotate', 'sync'] as const)(
-    'settles a %s call queued after unwritten entries',
-    async call => {
-      const { disk, wal } = await setUp()
-      disk.set('full')
-      const pending = wal.append('pending').catch(error => error.code)
-      const calls = { truncateAfter: () => wal.truncateAfter(1), rotate: () => wal.rotate(), sync: () => wal.sync() }
-      const waiting = calls[call]().then(
-        () => 'done',
-        error => error.code,
-      )
-      await wal.close().catch(() => undefined)
-      expect(['WAL_NO_SPACE', 'done']).toContain(await waiting)
-      expect(['WAL_NO_SPACE', 'WAL_TRUNCATED']).toContain(await pending)
-      expect([wal.status, wal.lastIndex, wal.committedIndex]).toEqual(['closed', 1, 1])
-    },
-  )
 })
 
 describe('resume()', () => {

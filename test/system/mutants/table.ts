@@ -17,6 +17,7 @@ import { JETSTREAM } from './tables/jetstream.js'
 import { KEY_CURSOR } from './tables/key-cursor.js'
 import { KEYS } from './tables/keys.js'
 import { LOG } from './tables/log.js'
+import { OVERLAPS } from './tables/overlaps.js'
 import { PROJECTIONS } from './tables/projections.js'
 import { READING } from './tables/reading.js'
 import { SEGMENTS } from './tables/segments.js'
@@ -46,6 +47,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...KEY_CURSOR,
   ...KEYS,
   ...LOG,
+  ...OVERLAPS,
   ...READING,
   ...SEGMENTS,
   ...SHIP,

@@ -45,7 +45,8 @@ export const FALSE_SUCCESS: readonly Mutant[] = [
     file: 'src/file-log/writing/file-writer.ts',
     from: 'await this.#syncRemainder()',
     to: 'undefined',
-    suites: ['test/file-log/writing/full-during-close.test.ts'],
+    suites: ['test/system/states/states.test.ts'],
+    tests: 'queued.*many writes',
   },
   {
     name: 'a loaded checkpoint counts as durable',
