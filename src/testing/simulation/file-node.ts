@@ -116,17 +116,20 @@ export class FileNode {
    * reads still return them. Size changes are journaled and stay pending.
    */
   failWriteBack(random: Random): void {
-    const [writes, rest] = split(this.#changes, change => change.kind === 'write')
     const survival = random.chance(0.5) ? 0 : random.next()
     const diskSize = this.#diskSize
-    for (const change of writes) {
-      if (change.kind !== 'write') continue
+    this.#changes = this.#changes.filter(change => {
+      if (change.kind !== 'write') return true
+      let isComplete = true
       for (const sector of sectorRange(change.position, change.data.length)) {
-        if (random.chance(survival)) this.#writeSector(change, sector)
+        const survives = random.chance(survival)
+        if (survives) this.#writeSector(change, sector)
         else this.#lose(sector, diskSize)
+        isComplete &&= survives
       }
-    }
-    this.#changes = rest
+      // A direct read confirms a complete write, so the next fsync must still persist the size that it needs.
+      return isComplete && change.position + change.data.length > diskSize
+    })
   }
 
   /** Applies the unsynced changes that `survival` selects and discards the page cache. */
