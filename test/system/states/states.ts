@@ -203,7 +203,9 @@ export const STATES: Record<string, State> = {
       return new Promise(resolve => scene.wal.once('fail', resolve))
     },
   },
-  'is closed': { status: 'closed', async enter(scene) {
+  'is closed': {
+    status: 'closed',
+    async enter(scene) {
       void sendAndClose(scene)
       await scene.disk.idle()
       // close() waits this long for a busy handler.
