@@ -277,7 +277,7 @@ export const CONTROLS: readonly Control[] = [
   {
     name: 'a wait succeeds after close() has discarded its entries',
     edits: [{ file: 'src/log/writing/log-writer.js', from: 'this.#discardError = error;', to: ';' }],
-    args: claims(1),
+    args: claims(25),
     isInCi: true,
   },
   {
@@ -300,19 +300,13 @@ export const CONTROLS: readonly Control[] = [
   },
   {
     name: 'a tail that close() leaves behind ends normally',
-    edits: [
-      {
-        file: 'src/log/reading/base-cursor.js',
-        from: 'get #isLeftBehind() {',
-        to: 'get #isLeftBehind() { return false;',
-      },
-    ],
+    edits: [{ file: 'src/api/reader.js', from: 'failsIfBehind: true', to: 'failsIfBehind: false' }],
     args: claims(8),
     isInCi: true,
   },
   {
     name: 'a new consumer starts at entries that retention is deleting',
     edits: [{ file: 'src/log/writing/log-writer.js', from: 'return this.#removal;', to: 'return undefined;' }],
-    args: claims(48),
+    args: claims(55),
   },
 ]
