@@ -135,12 +135,28 @@ describe('close()', () => {
     expect(await fixture.restore()).toMatchObject({ lastIndex: 3 })
   })
 
+  it('rejects or ships every acknowledged entry, whichever fsync of an automatic rotation fails', async () => {
+    for (let nth = 1; nth <= 4; nth++) {
+      const { fixture, wal, shipper } = await shippedLog({ sync: 'never', segmentMaxBytes: 16_384 })
+      await fill(wal, 3, 3000)
+      fixture.fs.failNth(nth, { filter: ({ kind, path }) => kind.startsWith('sync') && !path.includes('consumers') })
+      await walError(fill(wal, 3, 3000), 'WAL_FAILED')
+      await shipper.close().then(
+        async () => expect(await fixture.restore()).toMatchObject({ lastIndex: 3 }),
+        error => expect(error).toMatchObject({ code: 'WAL_FAILED' }),
+      )
+    }
+  })
+
   it.each([[['entry']], [[]]])('rejects if a failed log has not synced the batch %j', async batch => {
     const { fixture, wal, shipper } = await shippedLog({ sync: 'never' })
+    // A rotation leaves the watermark in the previous segment.
+    await fill(wal, 1)
+    await wal.rotate()
     await wal.appendBatch(batch, { producer: { id: 'source', sequence: 1 } })
     fixture.fs.failNth(1, { filter: ({ kind, path }) => kind === 'sync' && path.endsWith('.wal') })
     await walError(wal.sync(), 'WAL_FAILED')
-    await walError(shipper.waitForShipped(1), 'WAL_FAILED')
+    await walError(shipper.waitForShipped(2), 'WAL_FAILED')
     await walError(shipper.close(), 'WAL_FAILED')
   })
 })
