@@ -48,6 +48,17 @@ test('does not return a cached state if another entry has reused its version', a
   expect(await store.load('a')).toEqual({ state: ' a1:new', version: 1 })
 })
 
+test('does not start over if evolve() itself throws WAL_TRUNCATED', async () => {
+  const { wal, store, evolve } = await setup()
+  await wal.appendBatch(Array(2000).fill({ id: 'x'.repeat(500) }), { key: 'a' })
+  const errors = [new WalError('WAL_TRUNCATED', 'From another log')]
+  evolve.mockImplementation((state, _event, { version }) => {
+    if (version === 2000) throw errors.pop() ?? new Error('The load has started over')
+    return state
+  })
+  await expect(store.load('a')).rejects.toThrow('From another log')
+})
+
 test('shares a commit between the updates of a key', async () => {
   const { wal, store } = await setup()
   const before = wal.stats().commits
