@@ -14,11 +14,11 @@ async function open() {
   const { writer } = internalsOf(wal)!.log as unknown as { writer: LogWriter<never> }
   const fail = () => writer.fail(new WalError('WAL_FAILED', 'A background fsync failed'))
 
-  /** Resolves when the next operation on a segment has begun. It is delayed for longer than a close() takes. */
-  const delayNext = () =>
+  /** Resolves when the next operation on such a file has begun. It is delayed for longer than a close() takes. */
+  const delayNext = (extension = '.wal') =>
     new Promise<void>(resolve => {
       fileSystem.slow = ({ path }) => {
-        if (!path.includes('.wal')) return undefined
+        if (!path.includes(extension)) return undefined
         fileSystem.slow = () => undefined
         resolve()
         return turns(100)
@@ -28,6 +28,8 @@ async function open() {
   async function expectNoIo() {
     const operations: unknown[] = []
     fileSystem.onOperation = operation => void operations.push(operation)
+    // `onOperation` does not see reads.
+    fileSystem.slow = operation => void operations.push(operation)
     await turns(150)
     expect(operations).toEqual([])
   }
@@ -72,6 +74,21 @@ it('waits for a read in flight', async () => {
   await follower.close()
   expect(await Promise.race([reading, 'pending'])).toMatchObject({ index: 1 })
   await expectNoIo()
+})
+
+it.each(['get', 'replay'])('waits for a %s() that is loading an index file', async method => {
+  const { wal, fileSystem, delayNext, expectNoIo } = await open()
+  for (let i = 0; i < 100; i++) await wal.append('x'.repeat(10_000))
+  await wal.rotate()
+  await wal.close()
+  const follower = await followWal('/log', { fileSystem })
+  await follower.catchUp()
+  const delayed = delayNext('.idx')
+  const reading = Promise.allSettled([method === 'get' ? follower.get(90) : follower.replay(90).toArray()])
+  await delayed
+  await follower.close()
+  await expectNoIo()
+  await reading
 })
 
 it('reports a failure to a busy consumer and its wait, although close() follows', async () => {

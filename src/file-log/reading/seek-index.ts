@@ -2,15 +2,13 @@ import { EntryPositions, emptyScanDetails, type ScanState } from '../../codec/by
 import type { SeekPoint } from '../../codec/metadata/segment-index.js'
 import type { Format } from '../../codec/record/format.js'
 import { sizes } from '../../core/tuning.js'
-import type { FileSystem } from '../../file-system/types.js'
-import { readIndex, readSeekPoints } from '../../segments/catalog/index-file.js'
+import { readSeekPoints } from '../../segments/catalog/index-file.js'
 import type { Segment, SegmentEnd } from '../../segments/model/segment.js'
 import { startScanIn, walkSegment } from '../../segments/reading/scan.js'
 import { runWalkReusingBuffer, type Walk } from '../../segments/reading/window.js'
 import type { SegmentFiles } from './segment-files.js'
 
 export interface SeekIndexConfig {
-  fs: FileSystem
   files: SegmentFiles
   format: Format
   /** Called after a seek had to scan because the index file is missing, incomplete or invalid. */
@@ -131,10 +129,10 @@ export class SeekIndex {
   }
 
   async #load(segment: Segment): Promise<SegmentPoints> {
-    const { fs, format } = this.#config
+    const { files, format } = this.#config
     const state = this.#touch(segment)
     if (segment.end.offset - segment.contentStart < sizes.seekIntervalBytes) return state
-    state.loading ??= readIndex(fs, segment, readSeekPoints).then((saved = []) => {
+    state.loading ??= files.readIndex(segment, readSeekPoints).then((saved = []) => {
       const { contentStart, end } = segment
       const inRange = saved.filter(
         ({ offset }) => offset > contentStart && offset <= end.offset && offset % format.alignment === 0,

@@ -62,7 +62,7 @@ export async function writeIndex(
   await writeCache(fs, { path: indexName(segment.path), temporary: `${directory}/${NEW_INDEX_NAME}` }, bytes)
 }
 
-type SectionReader<T> = (segment: Segment) => Walk<T | undefined>
+export type SectionReader<T> = (segment: Segment) => Walk<T | undefined>
 
 /** Returns undefined on any error. The caller then scans the segment, which reports a persistent I/O problem. */
 export async function readIndex<T>(fs: FileSystem, segment: Segment, read: SectionReader<T>): Promise<T | undefined> {
