@@ -1,6 +1,7 @@
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { followWal, openWal, type WalReader } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { deferred } from '../../../src/util/waiters.js'
 
 const COUNT = 601
 const READS: Record<string, (log: WalReader<Buffer>) => { toArray(): Promise<unknown[]> }> = {
@@ -9,6 +10,7 @@ const READS: Record<string, (log: WalReader<Buffer>) => { toArray(): Promise<unk
   'a replay of a prefix': log => log.replay({ keyPrefix: 'user' }),
   'a tail with an end': log => log.tail({ from: 1, to: COUNT }),
   'a stream': log => log.readable({ to: COUNT }),
+  'a feed with an end': log => log.readable({ as: 'sse', from: 1, to: COUNT }),
 }
 
 describe.each(['writer', 'follower'])('compact() beside the reads of a %s', role => {
@@ -55,4 +57,27 @@ describe.each(['writer', 'follower'])('compact() beside the reads of a %s', role
     await log.catchUp()
     expect(await Promise.all(reads.map(async read => (await read.toArray()).length))).toEqual([1, 301, 302])
   })
+})
+
+it('fails a getRange() that would miss a live key', async () => {
+  const fileSystem = new SimulatedFileSystem()
+  const wal = await openWal('/log', { fileSystem, readCacheBytes: 0 })
+  onTestFinished(() => wal.close())
+  await wal.appendBatch(Array(300).fill('before'))
+  await wal.rotate()
+  await wal.append('old value', { key: 'user' })
+
+  const [started, compacted] = [deferred<void>(), deferred<void>()]
+  fileSystem.slow = ({ kind, path }) => {
+    if (kind !== 'read' || !path.endsWith('.wal')) return undefined
+    fileSystem.slow = () => undefined
+    started.resolve()
+    return compacted.promise
+  }
+  const reading = wal.getRange(1, 301)
+  await started.promise
+  await wal.append('new value', { key: 'user', deletes: 'earlier' })
+  await wal.compact()
+  compacted.resolve()
+  await expect(reading).rejects.toMatchObject({ code: 'WAL_TRUNCATED', index: 301 })
 })
