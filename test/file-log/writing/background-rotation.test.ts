@@ -84,3 +84,20 @@ describe.each([
     expect(lines.filter(({ level }) => level === 'error')).toMatchObject(Array(count).fill({ error }))
   })
 })
+
+it.each(['a trigger', 'rotate()'])('does not let %s just before a pause hold up sync()', async cause => {
+  const [clock, trigger, { logger }] = [new ManualClock(), new Subject<void>(), fakeLogger()]
+  const retention = { maxBytes: 256 << 10, holdForConsumers: ['sink'] }
+  const wal = track(await openLog(new SimulatedFileSystem(), { retention, rotation: { trigger }, clock, logger }))
+  // The clock stands still, so no retry can end the wait.
+  while (wal.status === 'open') {
+    await Promise.all([
+      wal.append('x'.repeat(20_000)),
+      cause === 'rotate()' ? wal.rotate() : trigger.next(),
+      wal.sync(),
+    ])
+    expect(wal.segments().at(-2)?.lastIndex).toBe(wal.lastIndex)
+  }
+  await wal.sync()
+  expect(wal.status).toBe('paused')
+})
