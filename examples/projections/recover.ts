@@ -36,8 +36,22 @@ async function openHistory() {
   return followWal(scratch, { encoding })
 }
 
+/** A view without a position would accept the entries of any log, so the archive is checked before it is applied. */
+async function assertLogContinues(position: string) {
+  try {
+    for await (const _ of wal.replay({ from: { position } })) break
+  } catch (error) {
+    if (!(error instanceof WalError) || error.code !== 'WAL_TRUNCATED' || error.lost !== 'after') throw error
+    throw new Error(`The archive belongs to another log than ${wal.directory}. Check its bucket and prefix. ${HELP}`)
+  }
+}
+
 let history: Awaited<ReturnType<typeof openHistory>> | undefined
 try {
+  // An application that is started before the restore creates a new log, for which empty views would be up to date.
+  if (wal.lastIndex === 0)
+    throw new Error(`${wal.directory} has never had an entry. Move it aside, and restore the log first. ${HELP}`)
+
   // `from: 'start'` would let an empty view skip the deleted entries.
   for (const [name, { from: _, ...options }] of Object.entries(views)) {
     const view = readModel(wal, name, options)
@@ -55,6 +69,7 @@ try {
         throw new Error(
           `${name} needs entry ${error.index}, but the archive starts at ${history.firstIndex}. Use a newer copy of its database. ${HELP}`,
         )
+      await assertLogContinues(await history.entryId(history.lastIndex))
       await readModel(history, name, options).catchUp()
     }
 

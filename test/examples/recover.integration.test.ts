@@ -169,6 +169,28 @@ describe.runIf(HAS_SQLITE)('the table of what is left', { timeout: 240_000 }, ()
     await machine.expectSales(320)
   })
 
+  it('refuses to recover views from the empty log of an application that was started before the restore', async () => {
+    const machine = await Machine.withArchive()
+    await machine.serve(1, 5)
+    await machine.shell('rm -r sales views.db*')
+    await expect(machine.serve(6, 6)).rejects.toThrow('WAL_MISMATCH')
+    await expect(machine.follow('Rebuild views from the archive')).rejects.toThrow('has never had an entry')
+
+    await machine.shell('mv sales aside')
+    await machine.follow('Restore from the archive')
+    await machine.expectSales(10)
+  })
+
+  it('refuses to recover views from the archive of another log, and applies none of its entries', async () => {
+    const [machine, other] = [await Machine.withArchive(), await Machine.withArchive()]
+    await Promise.all([machine.serve(1, 60), other.serve(1, 60)])
+    await machine.shell('rm views.db*')
+    await expect(machine.shell(`node '${other.path('recover.mts')}'`)).rejects.toThrow('belongs to another log')
+
+    await machine.follow('Rebuild views from the archive')
+    await machine.expectSales(120)
+  })
+
   it('rebuilds a view of project() from the archive', async () => {
     const machine = await Machine.withArchive()
     await machine.serve(1, 60)
