@@ -75,6 +75,23 @@ it('restores the entries before a gap although the log has forgotten their epoch
   expect(await fixture.restore({ index: 2 })).toMatchObject({ firstIndex: 1, lastIndex: 2 })
 })
 
+it.each([
+  { nextIndex: 1, kept: 0 },
+  { nextIndex: 3, kept: 2 },
+  { nextIndex: 4, kept: 3 },
+  { nextIndex: 5, kept: 0 },
+])('restores $kept of 3 entries from before reset($nextIndex)', async ({ nextIndex, kept }) => {
+  const { fixture, wal, shipper } = await shippedLog()
+  await shipEach(wal, shipper, 3)
+  const before = await readAll(wal)
+  await wal.reset(nextIndex)
+  await shipEach(wal, shipper, 2)
+  const after = await readAll(wal)
+  await deleteAll(wal)
+  await shipper.flush()
+  expect(await readAll(await fixture.restored({ index: wal.lastIndex }))).toEqual([...before.slice(0, kept), ...after])
+})
+
 it('reports a lost object before an unshipped empty batch, and salvages the other entries', async () => {
   const { fixture, wal, shipper, store } = await shippedLog()
   for (let round = 0; round < 2; round++) {
