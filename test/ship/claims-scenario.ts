@@ -1,5 +1,5 @@
 import { setImmediate } from 'node:timers/promises'
-import { expect } from 'vitest'
+import { expect, vi } from 'vitest'
 import type { Wal } from '../../src/index.js'
 import { restoreWal, type ShipOptions, type WalShipper } from '../../src/ship/index.js'
 import { startShipper } from '../../src/ship/shipper.js'
@@ -31,8 +31,8 @@ interface Life {
 /**
  * Checks that nothing says "archived" before it is true. Concurrent callers use a log and its shipper on a disk that
  * hangs, fills up and fails, with a store whose requests fail or arrive late. Each claim is checked against a copy of the
- * bucket from that instant, so that a later upload cannot make it true. The clock is virtual. The seed fixes the
- * configuration, but backoff jitter varies the schedule.
+ * bucket from that instant, so that a later upload cannot make it true. The clock is virtual, and the seed also
+ * fixes the backoff jitter.
  */
 export class ClaimsScenario {
   readonly #random: Random
@@ -76,6 +76,7 @@ export class ClaimsScenario {
 
   /** Resolves to the number of claims checked. */
   async run(): Promise<number> {
+    const jitter = vi.spyOn(Math, 'random').mockImplementation(() => this.#random.next())
     let isRunning = true
     const tick = async () => {
       for (; isRunning; await setImmediate()) this.#clock.advance(5)
@@ -86,6 +87,7 @@ export class ClaimsScenario {
       for (let count = 0; count < LIVES; count++) fs = await this.#live(fs)
     } finally {
       isRunning = false
+      jitter.mockRestore()
     }
     for (const apply of this.#lateRequests) apply()
     this.#claim('the end', { entries: [] })
