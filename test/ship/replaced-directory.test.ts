@@ -1,4 +1,5 @@
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { MAX_EPOCHS } from '../../src/codec/metadata/manifest.js'
 import type { Wal } from '../../src/index.js'
 import { verifyArchive } from '../../src/ship/index.js'
 import { LocalLog } from '../../src/ship/local-log.js'
@@ -40,7 +41,7 @@ async function shippedPastSnapshot({ format = 'binary' as 'binary' | 'ndjson', r
 
 describe.each([false, true])('a disk snapshot from the current epoch (empty segment: %s)', rotates => {
   const uses = {
-    'is not opened': undefined,
+    'is unchanged': undefined,
     'is appended to': (copy: Wal<string>) => fill(copy, 9),
     'deletes its old segments': async (copy: Wal<string>) => {
       await fill(copy, 9)
@@ -56,10 +57,28 @@ describe.each([false, true])('a disk snapshot from the current epoch (empty segm
     expect(await readAll(await fixture.restored())).toEqual(entries)
   })
 
-  it('is refused by a new shipper', async () => {
+  it.each(Object.entries(uses))('is refused by a new shipper if it %s', async (_, use) => {
     const { fixture, wal, snapshot } = await shippedPastSnapshot({ rotates })
-    await walError(fixture.ship(await fixture.open({ directory: wal.directory }, snapshot)), 'WAL_FENCED')
+    const copy = await fixture.open({ directory: wal.directory }, snapshot)
+    await use?.(copy)
+    await walError(fixture.ship(copy), 'WAL_FENCED')
   })
+})
+
+it('refuses a disk snapshot however often the refusal crashes the service', async () => {
+  const { fixture, wal, snapshot } = await shippedPastSnapshot({ rotates: true })
+  let disk = snapshot
+  for (let restart = 0; restart < MAX_EPOCHS + 2; restart++) {
+    await walError(fixture.ship(await fixture.open({ directory: wal.directory }, disk)), 'WAL_FENCED')
+    disk = disk.killImage({ seed: 0 })
+  }
+})
+
+it('accepts a log that truncated shipped segments and then crashed', async () => {
+  const { fixture, wal } = await shippedPastSnapshot({ rotates: true })
+  await wal.truncateAfter(2)
+  await fixture.ship(await fixture.open({ directory: wal.directory }, fixture.fs.crashImage({ seed: 0 })))
+  expect(await fixture.restore()).toMatchObject({ lastIndex: 2 })
 })
 
 it('stops a running shipper if a backup replaces the log, even a complete one', async () => {
