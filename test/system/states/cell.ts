@@ -91,6 +91,8 @@ async function endState(scene: Scene): Promise<void> {
   // A wait for an index that a truncation has removed lasts until that index is assigned again.
   if (scene.oracle.cuts.size > 0) for (let left = 4; left > 0; left--) void scene.send({ bytes: 100 })
   await assertSettled(scene, 'after the state has ended', ['close'])
+  // Nobody may ever close a failed log, so its tails and waits must end without that. Those of a follower continue.
+  if (scene.hasFailed && !scene.follower) await assertSettled(scene, 'in a failed log', [])
 }
 
 const isWorking = ({ hasFailed, isClosing }: Scene) => !hasFailed && !isClosing

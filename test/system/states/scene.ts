@@ -57,6 +57,8 @@ export class Scene {
   readonly logging = fakeLogger()
   readonly trigger = new Subject<void>()
   readonly pending = new Set<{ name: string; patience: Patience | undefined }>()
+  /** The writes whose call has resolved. Unlike `committedIndex`, this does not fall back when the log fails. */
+  readonly resolved: Write[] = []
   /** Error codes whose cause has occurred. */
   readonly causes = new Set<string>()
   /** Resolves after the sequel. Slow readers and handlers wait for it. */
@@ -171,6 +173,7 @@ export class Scene {
       if (wal.lastIndex > lastIndex) oracle.writes.push(...writes)
       check((await appending) === lastIndex + writes.length, 'resolved with a wrong index')
       check(mayAccept, 'was accepted by a log that is not open')
+      this.resolved.push(...writes)
       if (this.isOverlapping) oracle.claimStored(this.acknowledged, 'an append', writes)
     } catch (error) {
       if (REFUSALS.includes((error as WalError).code)) for (const { id } of writes) oracle.refused.add(id)
@@ -194,6 +197,7 @@ export class Scene {
       const appending = wal.appendBatch([], { producer: { id: write.producer, sequence: write.id } })
       if (wal.stats().pendingBytes > pendingBytes) oracle.writes.push(write)
       await appending
+      this.resolved.push(write)
       oracle.claimStored(this.acknowledged, 'an empty batch', [write])
     }
     return this.start('an empty batch', call, 'accepted')

@@ -57,6 +57,13 @@ async function fillDisk(scene: Scene): Promise<void> {
   check(scene.wal.status === 'paused', 'the entry has found space')
 }
 
+async function refuseEmptyBatch(scene: Scene): Promise<void> {
+  scene.disk.fill({ refusesWrites: true })
+  void scene.sendEmptyBatch()
+  await scene.disk.idle()
+  check(scene.wal.status === 'paused', 'the empty batch has found space')
+}
+
 async function failAt(scene: Scene, filter: Filter, start: () => unknown): Promise<void> {
   scene.disk.fail(filter)
   start()
@@ -147,14 +154,7 @@ export const STATES: Record<string, State> = {
     },
   },
   'has filled the disk with half an entry': { status: 'paused', enter: fillDisk },
-  'has no disk space for an empty batch': {
-    status: 'paused',
-    async enter(scene) {
-      scene.disk.fill({ refusesWrites: true })
-      void scene.sendEmptyBatch()
-      await scene.disk.idle()
-    },
-  },
+  'has no disk space for an empty batch': { status: 'paused', enter: refuseEmptyBatch },
   'is retrying a write after a full disk': {
     status: 'paused',
     async enter(scene) {
@@ -195,6 +195,13 @@ export const STATES: Record<string, State> = {
       )
     },
   },
+  'is closing without space for an empty batch': {
+    status: 'closing',
+    async enter(scene) {
+      await refuseEmptyBatch(scene)
+      void scene.close()
+    },
+  },
   'has failed while closing': {
     status: 'closing',
     enter(scene) {
@@ -226,6 +233,23 @@ export const STATES: Record<string, State> = {
       )
       scene.closeFollower()
       check(scene.follower!.status === 'closing', 'the follower is not closing')
+    },
+  },
+  'has rotated while its follower cannot read the manifest': {
+    status: 'open',
+    needsFollower: true,
+    async enter(scene) {
+      await scene.sync()
+      for (const ms of [10, 100]) await scene.advance(ms)
+
+      let isUnreadable = true
+      void scene.aftermath.promise.then(() => (isUnreadable = false))
+      const filter: Filter = ({ kind, path }) => isUnreadable && kind === 'read' && path === '/log/manifest'
+      const fault = scene.disk.fs.failNth(1, { sticky: true, filter })
+      scene.causes.add('WAL_IO')
+      await Promise.all([scene.rotate(), sendAndSync(scene)])
+      await scene.advance(100)
+      check(fault.fired > 0 && scene.follower!.lastIndex < scene.wal.lastIndex, 'the follower has kept up')
     },
   },
   'has a follower that has failed': {

@@ -68,10 +68,11 @@ export const CONSUMER_WAITS = {
   waitForCaughtUp: (scene, run) => processed(scene, run, scene.wal.committedIndex, run.consumer.waitForCaughtUp()),
   waitForProcessed: waitsFor('accepted', (scene, run) => {
     const { index } = scene.newestEntry
-    return Promise.all([
-      processed(scene, run, index, run.consumer.waitForProcessed(index)),
-      processed(scene, run, index, scene.wal.waitForProcessed(NAME, index)),
-    ])
+    return processed(scene, run, index, run.consumer.waitForProcessed(index))
+  }),
+  'waitForProcessed by name': waitsFor('accepted', (scene, run) => {
+    const { index } = scene.newestEntry
+    return processed(scene, run, index, scene.wal.waitForProcessed(NAME, index))
   }),
 } satisfies Rows<Running>
 

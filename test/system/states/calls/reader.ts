@@ -239,6 +239,8 @@ function watch(scene: Scene, log: Reader): Reader {
   }
   for (const event of ['commit', 'rotate', 'truncate', 'pause', 'resume', 'fail', 'close'] as const)
     log.on(event, claim)
+  // A background fsync moves `durableIndex` without an event.
+  void scene.aftermath.promise.then(claim)
   return log
 }
 

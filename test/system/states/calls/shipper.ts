@@ -32,7 +32,7 @@ async function archives({ oracle }: Scene, store: MemoryStore, writes: Write[], 
   })
 }
 
-const committed = (scene: Scene) => scene.upTo(scene.wal.committedIndex)
+const committed = (scene: Scene) => [...scene.upTo(scene.wal.committedIndex), ...scene.resolved]
 
 export const SHIPPER = {
   flush: (scene, { shipper, store }) => archives(scene, store, committed(scene), shipper.flush()),

@@ -166,7 +166,10 @@ export const TASKS = {
   async backup(scene, wal) {
     const { oracle, disk } = scene
     const acknowledged = scene.upTo(wal.committedIndex)
-    const { lastIndex } = await wal.backup('/copy')
+    const { lastIndex } = await wal.backup('/copy').catch((error: WalError) => {
+      check(error.code !== 'WAL_FAILED' || scene.isClosing, 'refused to copy a failed log')
+      throw error
+    })
     const copy = disk.fs.crashImage({ seed: 0 })
     const needed = scene.hasFailed ? acknowledged.filter(({ index }) => index <= wal.durableIndex) : acknowledged
     const reported = oracle.cuts.size > 0 ? [] : scene.upTo(lastIndex)
