@@ -1,5 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { health, type Wal } from '../../src/index.js'
+import type { ShipOptions } from '../../src/ship/index.js'
 import { deferred } from '../../src/util/waiters.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { until, walError } from '../helpers/waiting.js'
@@ -14,6 +15,21 @@ async function shipWithDelayedClaim(fixture: ArchiveFixture, wal: Wal<string>) {
   const shipper = await fixture.ship(wal, {}, store)
   store.before = undefined
   return shipper
+}
+
+/** Leaves a claim that no upload follows. */
+async function claimAndDie(fixture: ArchiveFixture, wal: Wal<string>, options: ShipOptions = {}) {
+  const store = fixture.connect()
+  const objects = store.names.length
+  store.before = ({ kind }) => kind === 'put' && store.names.length > objects && unreachable()
+  fixture.kill(await fixture.ship(wal, options, store))
+}
+
+/** Replaces entry 3, and deletes the segment that shows whether the log ever had the original. */
+async function truncateBothEnds(wal: Wal<string>) {
+  await wal.truncateAfter(2)
+  await fill(wal, 2)
+  await wal.truncateBefore(4)
 }
 
 describe('a delayed claim', () => {
@@ -58,6 +74,30 @@ describe('a delayed claim', () => {
     await wal.close()
     await fixture.drive(shipper.close())
     expect(await fixture.restore()).toMatchObject({ lastIndex: 2 })
+  })
+
+  it.each([false, true])('accepts a promoted log that has truncated both ends (earlier claim: %s)', async restarts => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await shipEach(wal, shipper, 3)
+    const promoted = await fixture.promoted()
+    if (restarts) await claimAndDie(fixture, promoted)
+
+    const successor = await shipWithDelayedClaim(fixture, promoted)
+    await truncateBothEnds(promoted)
+    await fixture.drive(successor.flush())
+    await expectSameLog(await fixture.restored(), promoted)
+  })
+
+  it('refuses an interrupted rollback that follows the promotion of another copy', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await shipEach(wal, shipper, 3)
+    const older = await fixture.restored({ index: 2 })
+    await fixture.promoted()
+    await claimAndDie(fixture, older, { takeOver: true, rollback: true })
+
+    const successor = await shipWithDelayedClaim(fixture, older)
+    await truncateBothEnds(older)
+    expect(await walError(fixture.drive(successor.flush()), 'WAL_FENCED')).toMatchObject({ lastIndex: 3 })
   })
 
   it.each([false, true])('accepts a promoted log that was empty (empty segment: %s)', async rotates => {
