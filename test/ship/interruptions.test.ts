@@ -1,4 +1,4 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { health, type Wal } from '../../src/index.js'
 import type { ShipOptions } from '../../src/ship/index.js'
 import { deferred } from '../../src/util/waiters.js'
@@ -56,7 +56,10 @@ describe('a delayed claim', () => {
   it.each([false, true])('of a closing shipper does not fence its successor (reopened log: %s)', async reopens => {
     const fixture = new ArchiveFixture()
     let wal = await fixture.open()
-    const closing = (await shipWithDelayedClaim(fixture, wal)).close()
+    const shipper = await shipWithDelayedClaim(fixture, wal)
+    const events: string[] = []
+    shipper.on('fail', () => events.push('fail')).on('close', () => events.push('close'))
+    const closing = shipper.close()
     if (reopens) {
       await wal.close()
       wal = await fixture.open({ directory: wal.directory })
@@ -64,6 +67,44 @@ describe('a delayed claim', () => {
     const successor = await fixture.ship(wal)
     await walError(fixture.drive(closing), 'WAL_CLOSED')
     await shipEach(wal, successor, 1)
+    expect([shipper.status, shipper.failure, events]).toEqual(['closed', undefined, ['close']])
+  })
+
+  it('of a closing shipper succeeds after a promotion', async () => {
+    const { fixture, wal, shipper: first } = await shippedLog()
+    await shipEach(wal, first, 1)
+    const promoted = await fixture.promoted()
+    const shipper = await shipWithDelayedClaim(fixture, promoted)
+    await fill(promoted, 2)
+    await fixture.drive(shipper.close())
+    await expectSameLog(await fixture.restored(), promoted)
+  })
+
+  it('of a closing shipper succeeds after its own claim, which it could not read back', async () => {
+    const fixture = new ArchiveFixture()
+    const { store } = fixture
+    const wal = await fixture.open()
+    await fill(wal, 2)
+    store.after = ({ kind }) => kind === 'put' && unreachable()
+    const shipper = await fixture.ship(wal)
+    store.after = undefined
+    vi.spyOn(store, 'get').mockResolvedValueOnce(undefined)
+    await fixture.drive(shipper.close())
+    await expectSameLog(await fixture.restored(), wal)
+  })
+
+  it('ships the durable entries of a log that has failed', async () => {
+    const fixture = new ArchiveFixture()
+    const wal = await fixture.open()
+    await claimAndDie(fixture, wal)
+    const shipper = await shipWithDelayedClaim(fixture, wal)
+    await fill(wal, 2)
+    fixture.fs.failNth(1, { filter: ({ kind, path }) => kind === 'write' && !path.includes('consumers') })
+    await fill(wal, 1).catch(() => {})
+    expect(wal.status).toBe('failed')
+    await fixture.drive(shipper.waitForShipped(2))
+    expect(await fixture.restore()).toMatchObject({ lastIndex: 2 })
+    await wal.close().catch(() => {})
   })
 
   it('of a closing shipper succeeds if it has no successor', async () => {
