@@ -2,6 +2,7 @@ import { afterEach, describe, expect, it } from 'vitest'
 import { sizes } from '../../../src/core/tuning.js'
 import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
+import { turns } from '../../helpers/waiting.js'
 import { WatchedReads } from '../../helpers/watched-reads.js'
 
 const MIB = 1 << 20
@@ -97,11 +98,14 @@ describe('during read-ahead', () => {
     expect(await rest(wal.replay().chunks())).toHaveLength(wal.lastIndex)
   })
 
-  it('closing the log fails the replay with WAL_CLOSED', async () => {
+  it('closing the log waits for the read, and fails the replay with WAL_CLOSED', async () => {
     const { wal, watched, chunks } = await reading()
-    await wal.close()
-    await expect(rest(chunks)).rejects.toMatchObject({ code: 'WAL_CLOSED' })
+    const closing = wal.close()
+    await turns(100)
+    expect(wal.status).toBe('closing')
     watched.release()
+    await closing
+    await expect(rest(chunks)).rejects.toMatchObject({ code: 'WAL_CLOSED' })
   })
 
   it('truncateAfter() discards the stale window', async () => {
