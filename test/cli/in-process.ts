@@ -2,6 +2,7 @@ import { readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import { afterEach, beforeEach, vi } from 'vitest'
 import { createProgram } from '../../src/cli/main.js'
+import { withoutSlowSyncs } from '../helpers/printed.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
 /** Runs each test in an empty working directory. */
@@ -31,7 +32,7 @@ export async function walrus(command: string | string[], ...input: (string | Buf
   try {
     await createProgram('0').parseAsync(typeof command === 'string' ? command.split(' ') : command, { from: 'user' })
     const bytes = Buffer.concat(stdout)
-    return { status: process.exitCode ?? 0, bytes, out: bytes.toString(), err: stderr.join('') }
+    return { status: process.exitCode ?? 0, bytes, out: bytes.toString(), err: withoutSlowSyncs(stderr.join('')) }
   } finally {
     process.exitCode = undefined
     for (const spy of spies) spy.mockRestore()

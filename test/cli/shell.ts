@@ -1,5 +1,6 @@
 import { writeFileSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
+import { withoutSlowSyncs } from '../helpers/printed.js'
 import { fromRoot } from '../helpers/project.js'
 import { spawnSync } from '../helpers/sync-process.js'
 
@@ -29,6 +30,6 @@ export function walrusIn(directory: string): (args: string[], input?: string, en
       env: { ...process.env, ...env },
       encoding: 'utf8',
     })
-    return { status, out: stdout, err: stderr }
+    return { status, out: stdout, err: withoutSlowSyncs(stderr) }
   }
 }

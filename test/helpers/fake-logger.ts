@@ -7,11 +7,11 @@ export interface Line extends Record<string, unknown> {
   message: string | undefined
 }
 
-/** A logger that records its calls. */
-export function fakeLogger(): { logger: Logger; lines: Line[] } {
+/** A logger that records its calls. Any log on the real clock can report a slow fsync, so that is left out by default. */
+export function fakeLogger({ withSlowSyncs = false } = {}): { logger: Logger; lines: Line[] } {
   const lines: Line[] = []
   const at = (level: keyof Logger) => (details: object, message?: string) => {
-    lines.push({ ...details, level, message })
+    if (withSlowSyncs || message !== 'slow fsync') lines.push({ ...details, level, message })
   }
   return { logger: { debug: at('debug'), info: at('info'), warn: at('warn'), error: at('error') }, lines }
 }

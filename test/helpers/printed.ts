@@ -27,6 +27,11 @@ export function withoutChanceWarnings(output: string): string {
   return output.replace(/\(node:\d+\) WalrusWarning: (slow fsync|discarded a torn write).*\n(\(Use .*\n)?/g, '')
 }
 
+/** The CLI has its own logger, which reports a busy disk in another form. */
+export function withoutSlowSyncs(stderr: string): string {
+  return stderr.replaceAll('walrus-wal: slow fsync\n', '')
+}
+
 /** The process warnings of this package in a program's output. */
 export function warningsIn(output: string): string[] {
   return withoutChanceWarnings(output).match(/(?<=WalrusWarning: ).*/g) ?? []

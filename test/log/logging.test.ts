@@ -64,7 +64,7 @@ describe('the logger receives', () => {
   })
 
   it('fsyncs that take at least slowSyncMs', async () => {
-    const { logger, lines } = fakeLogger()
+    const { logger, lines } = fakeLogger({ withSlowSyncs: true })
     const wal = await openBytes(directory, { logger, slowSyncMs: 0.000_001, sync: 'never' })
     await wal.append('a')
     await wal.sync()
@@ -73,7 +73,7 @@ describe('the logger receives', () => {
     expect(slow[0]).toMatchObject({ level: 'warn', slowSyncMs: 0.000_001, directory: wal.directory })
     expect(slow[0]!['durationMs']).toBeGreaterThan(0)
     await wal.close()
-    const quiet = fakeLogger()
+    const quiet = fakeLogger({ withSlowSyncs: true })
     const other = await openBytes(directory, { logger: quiet.logger, slowSyncMs: Number.POSITIVE_INFINITY })
     await other.append('b')
     await other.close()
