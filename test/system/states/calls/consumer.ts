@@ -23,7 +23,7 @@ function claimCheckpoint({ oracle }: Scene, index: number): void {
 }
 
 /** A run must keep up until it is stopped, and must report a failure of the log. */
-async function supervise(scene: Scene, log: Reader, run: Omit<Running, 'consumer'>, done: Promise<void>) {
+export async function supervise(scene: Scene, log: Reader, run: Omit<Running, 'consumer'>, done: Promise<void>) {
   scene.atRest.push(() => run.hasEnded || run.delivery.assertCaughtUp())
   await done.finally(() => (run.hasEnded = true))
   if (run.isStopping) return
@@ -31,7 +31,7 @@ async function supervise(scene: Scene, log: Reader, run: Omit<Running, 'consumer
   check(!scene.hasFailedBeforeClose(log), 'hid the failure of the log')
 }
 
-const newRun = (scene: Scene, log: Reader) => ({
+export const newRun = (scene: Scene, log: Reader) => ({
   delivery: new Delivery(scene, log),
   hasEnded: false,
   isStopping: false,
@@ -58,7 +58,12 @@ async function startRun(scene: Scene, { isBusy }: { isBusy: boolean }): Promise<
   return run
 }
 
-async function processed(scene: Scene, { delivery }: Pick<Running, 'delivery'>, index: number, wait: Promise<void>) {
+export async function processed(
+  scene: Scene,
+  { delivery }: Pick<Running, 'delivery'>,
+  index: number,
+  wait: Promise<void>,
+) {
   const entries = scene.upTo(index)
   await wait
   delivery.assertHas(entries)

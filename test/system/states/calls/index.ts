@@ -1,7 +1,7 @@
-import type { Wal, WalConsumer, WalReader } from '../../../../src/index.js'
+import type { ReadModel, Wal, WalConsumer, WalReader } from '../../../../src/index.js'
 import type { WalShipper } from '../../../../src/ship/index.js'
 import { CONSUMER_CALLS, CONSUMER_TASKS, CONSUMER_WAITS, FOLLOWER_CONSUMERS, POSITIONS, STARTS } from './consumer.js'
-import { READ_MODEL_CALLS } from './read-model.js'
+import { READ_MODEL, READ_MODEL_CALLS, RUNNING_READ_MODEL } from './read-model.js'
 import { FOLLOWER_ROWS, READER_CALLS, READS } from './reader.js'
 import type { Calls, Covering } from './row.js'
 import { SHIPPER, SHIPPER_CALLS } from './shipper.js'
@@ -20,3 +20,4 @@ void ({ ...APPENDS, ...TASKS, ...READS, ...STARTS, ...POSITIONS, ...CONSUMER_WAI
 void ({ ...FOLLOWER_ROWS, ...FOLLOWER_CONSUMERS } satisfies Covering<WalReader<string>>)
 void ({ ...STARTS, ...POSITIONS, ...CONSUMER_WAITS, ...CONSUMER_TASKS } satisfies Covering<WalConsumer<string>>)
 void (SHIPPER satisfies Covering<WalShipper>)
+void ({ ...READ_MODEL, ...RUNNING_READ_MODEL } satisfies Covering<ReadModel>)

@@ -1,30 +1,79 @@
-import { type ReadModelOptions, readModel } from '../../../../src/index.js'
+import { type ReadModel, type ReadModelOptions, readModel } from '../../../../src/index.js'
+import { check } from '../oracle.js'
 import type { Scene } from '../scene.js'
-import { Delivery } from './reader.js'
-import { apart } from './row.js'
+import { newRun, processed, supervise } from './consumer.js'
+import { apart, type Rows, waitsFor } from './row.js'
 
-type Database = ReadModelOptions<string>['database'] & { close(): void }
+type Database = ReadModelOptions<string>['database']
+
+interface Subject extends ReturnType<typeof newRun> {
+  model: ReadModel
+  stopping: AbortController
+}
+
+const NAME = 'totals'
 
 /** Node.js 20 does not have it. */
-const sqlite = process.getBuiltinModule('node:sqlite') as { DatabaseSync: new (path: string) => Database } | undefined
+const sqlite = process.getBuiltinModule('node:sqlite') as
+  | { DatabaseSync: new (path: string) => Database & { close(): void } }
+  | undefined
 
-async function catchUp(scene: Scene): Promise<void> {
+function create(scene: Scene): Subject {
   const { wal, oracle } = scene
   const database = new sqlite!.DatabaseSync(':memory:')
   database.exec('CREATE TABLE totals (total INTEGER)')
-  const [delivery, committed] = [new Delivery(scene, wal), scene.upTo(wal.committedIndex)]
-  try {
-    await readModel(wal, 'totals', {
-      database,
-      tables: ['totals'],
-      from: 'start',
-      apply: entry => delivery.add(entry),
-    }).catchUp()
-  } finally {
-    database.close()
-  }
-  delivery.assertHas(committed)
-  oracle.claimStored('durable', 'the log of a read model', delivery.seen)
+  oracle.later(async () => database.close())
+
+  const run = newRun(scene, wal)
+  const model = readModel(wal, NAME, {
+    database,
+    tables: ['totals'],
+    from: 'start',
+    apply(entry) {
+      // run() would retry an error that is thrown here.
+      void scene.start('apply', () => {
+        run.delivery.add(entry)
+        oracle.claimSeen('durable', run.delivery.seen.at(-1)!)
+      })
+    },
+  })
+  return { ...run, model, stopping: new AbortController() }
 }
 
-export const READ_MODEL_CALLS = sqlite === undefined ? [] : apart('readModel', () => undefined, { catchUp })
+const keepCurrent = (scene: Scene, subject: Subject) =>
+  supervise(scene, scene.wal, subject, subject.model.run({ signal: subject.stopping.signal }))
+
+async function createRunning(scene: Scene): Promise<Subject & { done: Promise<unknown> }> {
+  const subject = create(scene)
+  const done = scene.start('run', () => keepCurrent(scene, subject), 'close')
+  await scene.disk.idle()
+  return Object.assign(subject, { done })
+}
+
+export const READ_MODEL = {
+  run: waitsFor('close', keepCurrent),
+  catchUp: (scene, subject) => processed(scene, subject, scene.wal.committedIndex, subject.model.catchUp()),
+  compact: (scene, subject) => processed(scene, subject, scene.wal.committedIndex, subject.model.compact()),
+} satisfies Rows<Subject>
+
+export const RUNNING_READ_MODEL = {
+  catchUp: READ_MODEL.catchUp,
+  readPosition(_, { model, delivery }) {
+    const index = Number.parseInt(model.readPosition(), 10)
+    check(index === delivery.seen.at(-1)?.index, `the position ${index} is not that of the last applied entry`)
+  },
+  waitForProcessed: waitsFor('accepted', (scene, subject) => {
+    const { index } = scene.newestEntry
+    return processed(scene, subject, index, scene.wal.waitForProcessed(NAME, index))
+  }),
+  abort(_, subject) {
+    subject.isStopping = true
+    subject.stopping.abort()
+    return subject.done
+  },
+} satisfies Rows<Awaited<ReturnType<typeof createRunning>>>
+
+export const READ_MODEL_CALLS =
+  sqlite === undefined
+    ? []
+    : [...apart('readModel', create, READ_MODEL), ...apart('running readModel', createRunning, RUNNING_READ_MODEL)]
