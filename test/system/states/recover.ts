@@ -35,12 +35,14 @@ export const forgetRecoveries = () => cache.clear()
 export function filesIn(fs: SimulatedFileSystem, directory: string): string[] {
   return fs
     .listSync(directory)
-    .filter(name => !/^(lock|reserve)$/i.test(name))
+    .filter(name => !/^(lock|lock-owner|reserve)$/i.test(name))
     .flatMap(name => (name === 'consumers' ? filesIn(fs, `${directory}/${name}`) : `${directory}/${name}`))
 }
 
 async function read(fs: SimulatedFileSystem, directory: string): Promise<Recovered> {
   fs.capacityBytes = Infinity
+  // The record of a custom lock outlives a crash, and `forceUnlock` would wait for the clock.
+  if (fs.listSync(directory).includes('lock-owner')) await fs.unlink(`${directory}/lock-owner`)
   const { logger } = fakeLogger()
   const log = await openLog(fs, {
     directory,

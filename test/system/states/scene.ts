@@ -69,6 +69,7 @@ export class Scene {
   isOverlapping = false
   hasShipper = false
   hasFailed = false
+  hasLostLock = false
   isClosing = false
   /** The status of the writer and the follower at their first close(). */
   readonly #statusAtClose = new Map<WalReader<string>, string>()

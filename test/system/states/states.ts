@@ -71,6 +71,24 @@ async function failAt(scene: Scene, filter: Filter, start: () => unknown): Promi
   check(scene.hasFailed, 'the log has not failed')
 }
 
+/** The custom lock of the cell that is running. */
+let lease: AbortController
+
+const LEASED: LogOptions = {
+  lock: {
+    async acquire() {
+      lease = new AbortController()
+      return { release: async () => {}, lost: lease.signal }
+    },
+  },
+}
+
+function loseLease(scene: Scene): void {
+  scene.causes.add('WAL_FAILED')
+  scene.hasLostLock = true
+  lease.abort()
+}
+
 export const STATES: Record<string, State> = {
   'is idle': { status: 'open', enter: ({ disk }) => disk.idle() },
   'has a queued commit': { status: 'open', enter: scene => void scene.send() },
@@ -176,6 +194,22 @@ export const STATES: Record<string, State> = {
       await scene.send()
       await stopAt(scene, segmentWrite, () => scene.send())
       await failAt(scene, segmentSync, () => scene.clock.advance(INTERVAL_MS))
+    },
+  },
+  'has lost its lock during a slow fsync': {
+    status: 'failed',
+    options: LEASED,
+    async enter(scene) {
+      await stopAt(scene, segmentSync, () => sendAndSync(scene))
+      loseLease(scene)
+    },
+  },
+  'has lost its lock while the disk was full': {
+    status: 'failed',
+    options: LEASED,
+    async enter(scene) {
+      await fillDisk(scene)
+      loseLease(scene)
     },
   },
 

@@ -167,7 +167,7 @@ export const TASKS = {
     const { oracle, disk } = scene
     const acknowledged = scene.upTo(wal.committedIndex)
     const { lastIndex } = await wal.backup('/copy').catch((error: WalError) => {
-      check(error.code !== 'WAL_FAILED' || scene.isClosing, 'refused to copy a failed log')
+      check(error.code !== 'WAL_FAILED' || scene.isClosing || scene.hasLostLock, 'refused to copy a failed log')
       throw error
     })
     const copy = disk.fs.crashImage({ seed: 0 })
