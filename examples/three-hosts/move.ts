@@ -14,15 +14,21 @@ const encoding = json()
 
 type View = { name: string; position: string | null }
 
-const args = parseArgs({ allowPositionals: true, options: { skip: { type: 'string', multiple: true } } })
+const list = { type: 'string', multiple: true } as const
+const args = parseArgs({ allowPositionals: true, options: { skip: list, position: list } })
 const [server, directory, name, ...files] = args.positionals
-if (!server || !directory || !name) throw new Error('Arguments: SERVER DIRECTORY NAME [DATABASE]... [--skip VIEW]...')
+const positions = args.values.position ?? []
+if (!server || !directory || !name)
+  throw new Error('Arguments: SERVER DIRECTORY NAME [DATABASE]... [--skip VIEW]... [--position POSITION]...')
 
 // Fails with WAL_LOCKED while the application runs, and keeps it from starting during the copy.
 const source = await openWal(directory, { encoding, createIfMissing: false })
 const databases = files.map(lockDatabase)
 const views = databases.flatMap(listViews)
-for (const view of views) await assertFitsSource(view)
+for (const { name, position } of views)
+  await assertFitsSource(position, `'${name}'`, `If it is retired or belongs to another log, pass --skip ${name}.`)
+for (const position of positions)
+  await assertFitsSource(position, `at ${position}`, 'Check that it is a view of this log.')
 
 const connection = await connect({ servers: server })
 const options = { encoding, durability: 'disk', takeOver: false, startIndex: source.firstIndex } as const
@@ -37,6 +43,7 @@ if (lost) throw new Error(`Repair the consumer '${lost.name}' in ${directory}, a
 const report = [`Done: '${name}' ends at entry ${copy.lastIndex}.`]
 for (const { name, checkpointIndex } of copy.consumers()) report.push(`'${name}' continues after ${checkpointIndex}.`)
 for (const file of files) report.push(`On each host, replace ${file} with a copy of ${await copyViews(file)}`)
+for (const old of positions) report.push(`In your database, replace ${old} with ${await positionInCopy(old)}`)
 
 for (const database of databases) database.close()
 await Promise.all([source.close(), copy.close()])
@@ -58,13 +65,12 @@ function listViews(database: DatabaseSync): View[] {
 }
 
 /** A new position would hide that a view belongs to another log, or to entries that a restore has replaced. */
-async function assertFitsSource({ name, position }: View): Promise<void> {
+async function assertFitsSource(position: string | null, view: string, advice: string): Promise<void> {
   if (position === null) return
   try {
     for await (const _ of source.replay({ from: { position } })) break
   } catch (cause) {
-    const advice = `If it is retired or belongs to another log, pass --skip ${name}.`
-    throw new Error(`The view '${name}' cannot continue in ${directory}, so nothing was copied. ${advice}`, { cause })
+    throw new Error(`The view ${view} cannot continue in ${directory}, so nothing was copied. ${advice}`, { cause })
   }
 }
 

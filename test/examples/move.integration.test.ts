@@ -3,7 +3,7 @@ import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { pipeline } from 'node:stream/promises'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
-import { health, json, openWal, readModel, type Wal } from '../../src/index.js'
+import { health, json, openWal, project, readModel, type Wal } from '../../src/index.js'
 import { openJetStreamWal } from '../../src/jetstream/index.js'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
@@ -114,6 +114,55 @@ it('moves several databases, without the checkpoints of their views', async () =
   await using copy = await openCopy()
   expect(copy.consumers()).toMatchObject([{ name: 'mail' }])
   expect(await applied(copy, join(file, '..', /moved-\S+other\.db/.exec(output)![0]), 'other')).toEqual(range(1, 101))
+})
+
+/** A view of project(), whose variables stand for a database server. */
+function projection() {
+  const view = { position: null as string | null, indexes: [] as number[], catchUp }
+  async function catchUp(wal: Wal<unknown>) {
+    const stopping = new AbortController()
+    const running = project(wal, 'server', {
+      signal: stopping.signal,
+      readPosition: () => view.position,
+      apply(entries) {
+        if (entries.previousPosition !== view.position) return false
+        view.indexes.push(...entries.map(({ index }) => index))
+        view.position = entries.position
+        return true
+      },
+    })
+    await Promise.race([running, wal.waitForProcessed('server', wal.lastIndex)])
+    stopping.abort()
+    await running
+  }
+  return view
+}
+
+it('converts the position of a project() view that is behind', async () => {
+  const { source, move, openCopy } = await application()
+  const view = projection()
+  await view.catchUp(source)
+  await upload(source, 110)
+  await source.truncateBefore(20)
+  await source.close()
+  const { ended, output } = await move({ more: ['--position', view.position!] })
+  expect(ended, output).toBe(0)
+
+  await using copy = await openCopy()
+  await walError(view.catchUp(copy), 'WAL_TRUNCATED')
+  view.position = /In your database, replace \S+ with (\S+)/.exec(output)![1]!
+  await view.catchUp(copy)
+  expect(view.indexes).toEqual(range(1, 111))
+})
+
+it('refuses a position whose entry was replaced, before it copies anything', async () => {
+  const { source, move, openCopy } = await application()
+  const position = await source.entryId(await source.append('milk'))
+  await source.truncateAfter(101)
+  await source.append('coffee')
+  await source.close()
+  expect(await move({ more: ['--position', position] })).toMatchObject(refusal(`${position} cannot continue`))
+  await walError(openCopy(), 'WAL_NOT_FOUND')
 })
 
 it('does not report success if a consumer has lost its place', async () => {
