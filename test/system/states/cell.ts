@@ -49,6 +49,7 @@ function watchInvariants(scene: Scene): void {
       'the watermarks are out of order',
     )
     check(wal.firstIndex <= oracle.keepsFrom, 'entries have been deleted')
+    check((scene.follower?.firstIndex ?? 1) <= oracle.keepsFrom, 'the follower hides entries')
     check(wal.status !== 'closed' || disk.fs.contents('/log/lock').length === 0, 'a closed log holds its lock')
     firstIndex = wal.firstIndex
   }

@@ -132,6 +132,15 @@ export const STATES: Record<string, State> = {
     status: 'open',
     enter: scene => stopAt(scene, directorySync, () => [scene.rotate(), scene.send()]),
   },
+  'is replacing a segment with its compressed copy': {
+    status: 'open',
+    options: { compression: 'gzip' },
+    async enter(scene) {
+      const isReplacement: Filter = ({ kind, path }) => kind === 'rename' && path.includes('compact.tmp')
+      await scene.disk.idle()
+      await stopAt(scene, isReplacement, () => [scene.rotate(), scene.send()])
+    },
+  },
   'is truncating its head': {
     status: 'open',
     enter: scene => stopAt(scene, manifestSync, () => [scene.truncateBefore(6), scene.send()]),

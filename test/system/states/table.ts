@@ -1,5 +1,7 @@
 // States x calls x sequels x sync policies. docs/internals/testing.md explains the table, and how to run one part of it.
 import crypto from 'node:crypto'
+import { callbackify } from 'node:util'
+import zlib from 'node:zlib'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { resize } from '../../../src/core/tuning.js'
 import { CALLS } from './calls/index.js'
@@ -59,9 +61,19 @@ async function withCountedIds<T>(run: () => Promise<T>): Promise<T> {
   }
 }
 
+/** The disk cannot see work in the thread pool, and would take the log for idle. Returns a function that undoes this. */
+function inlineZlib(name: 'deflateRaw' | 'gunzip'): () => void {
+  const original = zlib[name]
+  const inline = async (bytes: Buffer, options: zlib.ZlibOptions) => zlib[`${name}Sync`](bytes, options)
+  Object.defineProperty(zlib, name, { value: callbackify(inline) })
+  return () => Object.defineProperty(zlib, name, { value: original })
+}
+
 export function describeTable(...tiers: Tier[]): void {
   // With these sizes, a reader that lags by a few entries has to go to the disk.
   beforeAll(() => resize({ arenaBytes: 12_288, commitMaxBytes: 12_288, tailCacheBytes: 6144, firstWindowBytes: 1024 }))
+  beforeAll(() => inlineZlib('deflateRaw'))
+  beforeAll(() => inlineZlib('gunzip'))
   beforeAll(createTemplate)
   afterAll(forgetRecoveries)
 

@@ -46,7 +46,9 @@ export class Delivery {
   }
 
   assertHas(writes: readonly Write[]): void {
-    const from = this.#request.from === 3 ? 3 : this.#scene.wal.firstIndex
+    // A follower can see a truncation whose fsync then fails in the writer.
+    const firstIndex = Math.max(this.#scene.wal.firstIndex, this.#log.firstIndex)
+    const from = this.#request.from === 3 ? 3 : firstIndex
     const isDue = (write: Write) => write.index >= from && this.#selects(write) && !this.#scene.oracle.mayBeCut(write)
     const missing = writes.find(write => isDue(write) && !this.seen.includes(write))
     check(missing === undefined, `lacks entry ${missing?.index}`)
