@@ -60,8 +60,8 @@ export interface ReadableWal<out T> extends AsyncDisposable {
    */
   entryId(index: number): Promise<string>
   /**
-   * Reads the entries from `from` to `to`, inclusive, into an array. It skips erased entries. Otherwise it fails like
-   * `get()`.
+   * Reads the entries from `from` to `to`, inclusive, into an array. It skips erased entries, but fails with `WAL_TRUNCATED`
+   * if one of them may have been live at the call. Otherwise it fails like `get()`.
    */
   getRange(from: number, to: number, options?: { signal?: AbortSignal | undefined }): Promise<Entry<T>[]>
   /** Reads the entries at the given indexes, preserving order and duplicates. Fails like `get()`. */

@@ -10,6 +10,8 @@ export interface ErasureCheckConfig {
   keyPrefix: string | undefined
   /** The read may omit whatever the entries up to this index have deleted. */
   knownIndex: () => number
+  /** The log's `erasures` when the read began. */
+  erasures: number | undefined
 }
 
 /**
@@ -27,7 +29,7 @@ export class ErasureCheck {
 
   constructor(config: ErasureCheckConfig) {
     this.#config = config
-    this.#erasures = config.log.erasures
+    this.#erasures = config.erasures
   }
 
   /** While this is false, every stub can be skipped. A follower must have refreshed its view since it read them. */

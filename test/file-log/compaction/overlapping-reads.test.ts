@@ -2,6 +2,7 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { followWal, openWal, type WalReader } from '../../../src/index.js'
 import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { deferred } from '../../../src/util/waiters.js'
+import { turns, walError } from '../../helpers/waiting.js'
 
 const COUNT = 601
 const READS: Record<string, (log: WalReader<Buffer>) => { toArray(): Promise<unknown[]> }> = {
@@ -59,25 +60,34 @@ describe.each(['writer', 'follower'])('compact() beside the reads of a %s', role
   })
 })
 
-it('fails a getRange() that would miss a live key', async () => {
-  const fileSystem = new SimulatedFileSystem()
-  const wal = await openWal('/log', { fileSystem, readCacheBytes: 0 })
-  onTestFinished(() => wal.close())
-  await wal.appendBatch(Array(300).fill('before'))
-  await wal.rotate()
-  await wal.append('old value', { key: 'user' })
+describe.each([
+  ['point reads', 3],
+  ['a cursor', 300],
+])('a getRange() that uses %s', (_, count) => {
+  /** Reads the whole log. Its disk reads wait until `key` is replaced and compact() has run. */
+  async function readDuringCompaction(key: string) {
+    const fileSystem = new SimulatedFileSystem()
+    await using wal = await openWal('/log', { fileSystem, readCacheBytes: 0, inlineIo: false })
+    await wal.appendBatch(Array(count).fill('before'))
+    await wal.rotate()
+    await wal.append('first value', { key: 'user' })
+    await wal.append('second value', { key: 'user', deletes: 'earlier' })
+    await wal.compact()
 
-  const [started, compacted] = [deferred<void>(), deferred<void>()]
-  fileSystem.slow = ({ kind, path }) => {
-    if (kind !== 'read' || !path.endsWith('.wal')) return undefined
+    const compacted = deferred<void>()
+    fileSystem.slow = ({ kind }) => (kind === 'read' ? compacted.promise : undefined)
+    const reading = wal.getRange(1, wal.lastIndex)
+    await turns(20)
     fileSystem.slow = () => undefined
-    started.resolve()
-    return compacted.promise
+    await wal.append('new value', { key, deletes: 'earlier' })
+    await wal.compact()
+    compacted.resolve()
+    return await reading
   }
-  const reading = wal.getRange(1, 301)
-  await started.promise
-  await wal.append('new value', { key: 'user', deletes: 'earlier' })
-  await wal.compact()
-  compacted.resolve()
-  await expect(reading).rejects.toMatchObject({ code: 'WAL_TRUNCATED', index: 301 })
+
+  it('fails if it would miss a live key', () => walError(readDuringCompaction('user'), 'WAL_TRUNCATED'))
+
+  it('skips an entry that was deleted before the call', async () => {
+    expect(await readDuringCompaction('a new key')).toHaveLength(count + 1)
+  })
 })
