@@ -62,6 +62,14 @@ describe.each(['maxBytes', 'a full disk'])('during a pause for %s', reason => {
   })
 })
 
+it('rotates in close() if a trigger has fired during a pause for maxBytes', async () => {
+  const { wal, trigger, sealedAt } = await pausedLog('maxBytes')
+  trigger.next()
+  await wal.close()
+  await turns(2)
+  expect(sealedAt).toEqual([wal.lastIndex])
+})
+
 it('does not make sync() or close() wait for the end of the pause', async () => {
   const { wal, trigger } = await pausedLog('maxBytes')
   trigger.next()
