@@ -1,5 +1,6 @@
 import { describe, expect, it, vi } from 'vitest'
-import { health, type Wal } from '../../src/index.js'
+import { followWal, health, text, type Wal } from '../../src/index.js'
+import { WATERMARK_NAME } from '../../src/segments/model/name.js'
 import type { ShipOptions } from '../../src/ship/index.js'
 import { deferred } from '../../src/util/waiters.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
@@ -261,4 +262,27 @@ it('tells a replaced owner why its log grows, and how to release the hold', asyn
   await fill(wal, 1)
   await wal.rotate()
   await until(() => wal.firstIndex > 1)
+})
+
+it('keeps every shipped entry if a follower starts to ship during any fsync of crash recovery', async () => {
+  const { fixture, wal, shipper, store } = await shippedLog({ directory: '/log' })
+  const staleWatermark = Buffer.from(fixture.fs.contents(`/log/${WATERMARK_NAME}`))
+  await shipEach(wal, shipper, 3)
+
+  for (let nth = 1, syncs = 1; nth <= syncs; nth++) {
+    const [disk, bucket] = [fixture.fs.killImage({ seed: 0 }), new MemoryStore(new Map(store.objects))]
+    disk.place(`/log/${WATERMARK_NAME}`, staleWatermark)
+    syncs = 0
+    disk.slow = async ({ kind }) => {
+      if (!kind.startsWith('sync') || ++syncs !== nth) return
+      await using follower = await followWal('/log', { fileSystem: disk, encoding: text() })
+      fixture.kill(await fixture.ship(follower, {}, bucket))
+    }
+    const recovered = await fixture.open({ directory: '/log' }, disk)
+    disk.slow = undefined
+    await expectSameLog(await fixture.restored({}, bucket), wal)
+
+    await shipEach(recovered, await fixture.ship(recovered, {}, bucket), 1)
+    await expectSameLog(await fixture.restored({}, bucket), recovered)
+  }
 })
