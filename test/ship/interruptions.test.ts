@@ -1,7 +1,8 @@
 import { describe, expect, it, vi } from 'vitest'
 import { followWal, health, text, type Wal } from '../../src/index.js'
-import { WATERMARK_NAME } from '../../src/segments/model/name.js'
+import { NEXT_SEGMENT_NAME, WATERMARK_NAME } from '../../src/segments/model/name.js'
 import type { ShipOptions } from '../../src/ship/index.js'
+import type { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { deferred } from '../../src/util/waiters.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { until, walError } from '../helpers/waiting.js'
@@ -285,4 +286,33 @@ it('keeps every shipped entry if a follower starts to ship during any fsync of c
     await shipEach(recovered, await fixture.ship(recovered, {}, bucket), 1)
     await expectSameLog(await fixture.restored({}, bucket), recovered)
   }
+})
+
+/** The disk as a kill leaves it once `call` has renamed a new segment, which the manifest does not name yet. */
+async function killAfterRename(fs: SimulatedFileSystem, call: () => Promise<unknown>): Promise<SimulatedFileSystem> {
+  let image: SimulatedFileSystem | undefined
+  let hasSegment = false
+  fs.slow = ({ kind, path }) => {
+    hasSegment ||= path.endsWith(NEXT_SEGMENT_NAME)
+    if (hasSegment && kind === 'syncDirectory') image ??= fs.killImage({ seed: 0 })
+    return undefined
+  }
+  await call()
+  return image!
+}
+
+describe.each(['truncateAfter', 'reset'] as const)('after kills during %s() and during its recovery', method => {
+  it.each(['writer', 'follower'])('the shipper of a %s is not fenced', async role => {
+    const { fixture, wal, shipper } = await shippedLog({ directory: '/log' })
+    await shipEach(wal, shipper, 3)
+    fixture.kill(shipper)
+    const first = await killAfterRename(fixture.fs, () => wal[method](2))
+    const disk = await killAfterRename(first, () => fixture.open({ directory: '/log' }, first))
+
+    await using log = await (role === 'writer'
+      ? fixture.open({ directory: '/log' }, disk)
+      : followWal('/log', { fileSystem: disk, encoding: text() }))
+    fixture.kill(await fixture.ship(log))
+    await expectSameLog(await fixture.restored(), wal)
+  })
 })
