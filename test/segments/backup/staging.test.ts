@@ -85,3 +85,16 @@ it.each([
   expect(error.message).toContain('no file locks')
   expect(await fileSystem.list('/copy.tmp')).toEqual(['draft.tmp'])
 })
+
+it('refuses to use a file with content as its lock, and reuses an empty one', async () => {
+  const { fileSystem, store } = await setup()
+  fileSystem.place('/copy.tmp.lock', Buffer.from('notes'))
+  await walError(restoreWal(store, '/copy', { fileSystem }), 'WAL_IO')
+  const error = await walError(backupWal('/log', '/copy', { fileSystem }), 'WAL_IO')
+  expect(error.message).toContain('/copy.tmp.lock exists')
+  expect(Buffer.from(fileSystem.contents('/copy.tmp.lock')).toString()).toBe('notes')
+
+  fileSystem.place('/copy.tmp.lock', Buffer.alloc(0))
+  await backupWal('/log', '/copy', { fileSystem })
+  expect((await fileSystem.list('/')).sort()).toEqual(['copy', 'log'])
+})
