@@ -39,6 +39,9 @@ function* findDefect(logId: string, plan: Plan, slot: number): Walk<string | und
   if (new KnownEpochs({ epochs: [...point.epochs], newestId: point.segment.id }).contradict(header.id, header.epoch))
     return 'its epoch is not part of this history'
   if ((yield* walkProducerSnapshot(found)) === undefined) return 'invalid producer snapshot'
+  // openWal() refuses a newest segment that ends before the commits that crash recovery copied into it.
+  const isNewest = slot === plan.segments.length - 1 && !plan.truncated
+  if (isNewest && offset < header.publishedEnd) return 'it is shorter than its header records'
 
   const segment = new Segment(header, '', contentStart, { ...emptyEnd(header, contentStart), offset }, false)
   const state = startSegmentScan(format, segment)

@@ -1,6 +1,7 @@
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { MAX_EPOCHS } from '../../src/codec/metadata/manifest.js'
 import type { Wal } from '../../src/index.js'
+import { emptyEnd } from '../../src/segments/model/segment.js'
 import { verifyArchive } from '../../src/ship/index.js'
 import { LocalLog } from '../../src/ship/local-log.js'
 import { SimulatedFileSystem } from '../../src/testing/simulated.js'
@@ -129,4 +130,24 @@ it('suggests a restore to a new log beside a filled archive, but not to one that
   expect((await walError(fixture.ship(other), 'WAL_MISMATCH')).message).toContain('restore --promote')
   await fill(other, 1)
   expect((await walError(fixture.ship(other), 'WAL_MISMATCH')).message).not.toContain('restore')
+})
+
+it('fails a full verification and a restore if the newest segment lacks commits that its header counts', async () => {
+  const { fixture, wal, shipper, store } = await shippedLog({ directory: '/log', sync: 'never' })
+  fixture.kill(shipper)
+  await fill(wal, 2)
+  const recovered = await fixture.open({ directory: '/log' }, fixture.fs.killImage({ seed: 0 }))
+
+  const { view } = LocalLog.prototype
+  onTestFinished(() => void vi.restoreAllMocks())
+  vi.spyOn(LocalLog.prototype, 'view').mockImplementation(async function (this: LocalLog) {
+    const result = await view.call(this)
+    const newest = result.segments.at(-1)!
+    newest.end = emptyEnd(newest.header, newest.contentStart)
+    return result
+  })
+  await fixture.ship(recovered)
+
+  expect(await verifyArchive(store, { full: true })).toMatchObject({ ok: false, findings: [{ kind: 'corrupt' }] })
+  await walError(fixture.restore({ promote: true }), 'WAL_CORRUPT')
 })
