@@ -1,7 +1,8 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { MAX_EPOCHS } from '../../src/codec/metadata/manifest.js'
 import type { Wal } from '../../src/index.js'
 import type { WalShipper } from '../../src/ship/index.js'
+import { Uploader } from '../../src/ship/uploader.js'
 import { expectSameLog, fill, readAll, shipEach, shippedLog } from './fixture.js'
 
 const emptyBatch = (wal: Wal<string>) => wal.appendBatch([], { producer: { id: 'source', sequence: wal.lastIndex } })
@@ -105,4 +106,42 @@ it('reports a lost object before an unshipped empty batch, and salvages the othe
   await expect(fixture.restore({ index: 5 })).rejects.toMatchObject({ code: 'WAL_CORRUPT', firstIndex: 2 })
   const salvaged = await readAll(await fixture.restored({ index: 5, salvage: true }))
   expect(salvaged.map(({ index }) => index)).toEqual([1, 3, 4, 5])
+})
+
+it('restores the entries before a segment that a promoted log has uploaded again without its predecessor', async () => {
+  const { fixture, wal, shipper } = await shippedLog()
+  // Each truncation ends a segment in the middle of an upload, as crash recovery can.
+  for (const lastIndex of [1, 2]) {
+    await fill(wal, 1)
+    await shipEach(wal, shipper, 1)
+    await wal.truncateAfter(lastIndex)
+  }
+  const entries = await readAll(wal)
+  await wal.truncateBefore(2)
+  await shipper.flush()
+
+  const promoted = await fixture.promoted()
+  const successor = await fixture.ship(promoted)
+  await deleteAll(promoted)
+  await successor.flush()
+  expect(await readAll(await fixture.restored({ index: 2 }))).toEqual(entries)
+})
+
+it('restores a deleted segment that was truncated to where it ended before its refresh', async () => {
+  const { fixture, wal, shipper } = await shippedLog({}, { retention: { refreshMs: 1000 } })
+  await shipEach(wal, shipper, 1)
+  const entries = await readAll(wal)
+  fixture.clock.advance(2000)
+  // The refresh must upload both entries in one extent.
+  const { upload } = Uploader.prototype
+  const spy = vi.spyOn(Uploader.prototype, 'upload').mockImplementationOnce(function (this: Uploader, checkFence) {
+    this.scheduleRefresh()
+    return upload.call(this, checkFence)
+  })
+  await shipEach(wal, shipper, 1).finally(() => spy.mockRestore())
+
+  await wal.truncateAfter(1)
+  await deleteAll(wal)
+  await shipper.flush()
+  expect(await readAll(await fixture.restored({ index: 1 }))).toEqual(entries)
 })
