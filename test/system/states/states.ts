@@ -190,6 +190,24 @@ export const STATES: Record<string, State> = {
       await stopAt(scene, segmentWrite, () => scene.start('resume()', () => scene.wal.resume()))
     },
   },
+  'is retrying a write for which retention has freed too little': {
+    status: 'paused',
+    options: { retention: { deleteConsumed: true, holdForConsumers: [HOLDER] } },
+    async enter(scene) {
+      const { wal, disk } = scene
+      await disk.idle()
+      // The checkpoint below still needs space.
+      disk.wasFull = disk.refusesWrites = true
+      void scene.send()
+      await disk.idle()
+
+      const holder = wal.consumer(HOLDER)
+      const release = () => holder.checkpoint(4).finally(() => holder.close())
+      scene.release(5)
+      await stopAt(scene, segmentWrite, () => scene.start('the holder', release))
+      check(wal.firstIndex === 5, 'retention has deleted nothing')
+    },
+  },
 
   'has failed in an fsync': { status: 'failed', enter: scene => failAt(scene, segmentSync, () => sendAndSync(scene)) },
   'has failed in a rotation': {

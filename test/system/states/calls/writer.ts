@@ -99,7 +99,11 @@ async function waitForDurable(scene: Scene, index: number): Promise<void> {
 
 async function compact({ wal, oracle, disk }: Scene): Promise<void> {
   const { compactedIndex, heldBy } = await wal.compact()
-  check(compactedIndex >= 7 || heldBy.length > 0, 'has left a deletion that nothing holds')
+  // Entry 7 deletes entry 1, which retention may have removed already.
+  check(
+    compactedIndex >= 7 || heldBy.length > 0 || wal.segments()[0]!.firstIndex > 1,
+    'has left a deletion that nothing holds',
+  )
   const copy = disk.fs.crashImage({ seed: 0 })
   const files = filesIn(copy, '/log').map(path => copy.contents(path))
   for (const write of oracle.writes) {
