@@ -138,7 +138,8 @@ export function callsOn(wal: Wal<Value>, ledger: Ledger, world: World) {
     },
 
     async durableIndex() {
-      ledger.claim('durable', { by: 'durableIndex', lastIndex: wal.durableIndex, since: ledger.tick() })
+      const lastIndex = Math.min(wal.durableIndex, ledger.uncertainCutIndex)
+      ledger.claim('durable', { by: 'durableIndex', lastIndex, since: ledger.tick() })
     },
 
     async pipeline() {
@@ -210,7 +211,11 @@ export function callsOn(wal: Wal<Value>, ledger: Ledger, world: World) {
       const cut = { index: Math.max(0, wal.lastIndex - random.below(8)), from: ledger.tick(), to: Infinity }
       ledger.cuts.add(cut)
       // Only a failure of the log leaves open whether entries were removed.
-      await wal.truncateAfter(cut.index).catch(error => error.code === 'WAL_FAILED' || ledger.cuts.delete(cut))
+      const hadFailed = wal.status === 'failed'
+      await wal.truncateAfter(cut.index).catch(error => {
+        if (error.code !== 'WAL_FAILED' || hadFailed) ledger.cuts.delete(cut)
+        else ledger.uncertainCutIndex = Math.min(ledger.uncertainCutIndex, cut.index)
+      })
       cut.to = ledger.tick()
     },
   }

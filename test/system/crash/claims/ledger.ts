@@ -49,6 +49,8 @@ export class Ledger {
   /** The keys of the committed entries, by index. */
   readonly keys = new Map<number, string | undefined>()
   readonly cuts = new Set<Cut>()
+  /** The index of a truncateAfter() during which the log failed. It may be stored although `durableIndex` is higher. */
+  uncertainCutIndex = Infinity
   /** Set once an I/O error has been injected. It can cost what was only committed. */
   hasFault = false
   readonly #wal: Wal<Value>
