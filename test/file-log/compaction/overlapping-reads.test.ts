@@ -85,7 +85,9 @@ describe.each([
     return await reading
   }
 
-  it('fails if it would miss a live key', () => walError(readDuringCompaction('user'), 'WAL_TRUNCATED'))
+  it('fails if it would miss a live key', async () => {
+    expect(await walError(readDuringCompaction('user'), 'WAL_TRUNCATED')).toMatchObject({ index: count + 1 })
+  })
 
   it('skips an entry that was deleted before the call', async () => {
     expect(await readDuringCompaction('a new key')).toHaveLength(count + 1)

@@ -97,13 +97,11 @@ async function waitForDurable(scene: Scene, index: number): Promise<void> {
   scene.oracle.claimStored('durable', 'waitForDurable()', entries)
 }
 
-async function compact({ wal, oracle, disk }: Scene): Promise<void> {
+async function compact({ wal, oracle, disk, options }: Scene): Promise<void> {
   const { compactedIndex, heldBy } = await wal.compact()
-  // Entry 7 deletes entry 1, which retention may have removed already.
-  check(
-    compactedIndex >= 7 || heldBy.length > 0 || wal.segments()[0]!.firstIndex > 1,
-    'has left a deletion that nothing holds',
-  )
+  // A consumer before entry 7 is not named in `heldBy` if entry 1, which that deletes, is gone already.
+  const isHeldWithoutEffect = wal.segments()[0]!.firstIndex > 1 && options.retention?.deleteConsumed === true
+  check(compactedIndex >= 7 || heldBy.length > 0 || isHeldWithoutEffect, 'has left a deletion that nothing holds')
   const copy = disk.fs.crashImage({ seed: 0 })
   const files = filesIn(copy, '/log').map(path => copy.contents(path))
   for (const write of oracle.writes) {
