@@ -3,13 +3,14 @@ import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { pipeline } from 'node:stream/promises'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
-import { health, json, openWal, project, readModel, type Wal } from '../../src/index.js'
+import { health, json, openWal, readModel, type Wal } from '../../src/index.js'
 import { openJetStreamWal } from '../../src/jetstream/index.js'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { walError } from '../helpers/waiting.js'
 import { uniqueName } from '../jetstream/helpers.js'
 import { oneServer } from '../jetstream/one-server.js'
+import { ModelView } from '../projections/model-view.js'
 import { range } from '../system/contract/fixture.js'
 import { workingDirectory } from './harness.js'
 
@@ -116,32 +117,16 @@ it('moves several databases, without the checkpoints of their views', async () =
   expect(await applied(copy, join(file, '..', /moved-\S+other\.db/.exec(output)![0]), 'other')).toEqual(range(1, 101))
 })
 
-/** A view of project(), whose variables stand for a database server. */
-function projection() {
-  const view = { position: null as string | null, indexes: [] as number[], catchUp }
-  async function catchUp(wal: Wal<unknown>) {
-    const stopping = new AbortController()
-    const running = project(wal, 'server', {
-      signal: stopping.signal,
-      readPosition: () => view.position,
-      apply(entries) {
-        if (entries.previousPosition !== view.position) return false
-        view.indexes.push(...entries.map(({ index }) => index))
-        view.position = entries.position
-        return true
-      },
-    })
-    await Promise.race([running, wal.waitForProcessed('server', wal.lastIndex)])
-    stopping.abort()
-    await running
-  }
-  return view
+async function catchUp(view: ModelView, wal: Wal<unknown>) {
+  const run = view.start(wal as Wal<string>, 'server')
+  await run.caughtUp()
+  await run.stop()
 }
 
 it('converts the position of a project() view that is behind', async () => {
   const { source, move, openCopy } = await application()
-  const view = projection()
-  await view.catchUp(source)
+  const view = new ModelView()
+  await catchUp(view, source)
   await upload(source, 110)
   await source.truncateBefore(20)
   await source.close()
@@ -149,9 +134,9 @@ it('converts the position of a project() view that is behind', async () => {
   expect(ended, output).toBe(0)
 
   await using copy = await openCopy()
-  await walError(view.catchUp(copy), 'WAL_TRUNCATED')
-  view.position = /In your database, replace \S+ with (\S+)/.exec(output)![1]!
-  await view.catchUp(copy)
+  await walError(catchUp(view, copy), 'WAL_TRUNCATED')
+  view.history.at(-1)!.position = /In your database, replace \S+ with (\S+)/.exec(output)![1]!
+  await catchUp(view, copy)
   expect(view.indexes).toEqual(range(1, 111))
 })
 

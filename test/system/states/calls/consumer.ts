@@ -69,16 +69,19 @@ export async function processed(
   delivery.assertHas(entries)
 }
 
+export const waitByName = (name: string) =>
+  waitsFor('accepted', (scene, run: Pick<Running, 'delivery'>) => {
+    const { index } = scene.newestEntry
+    return processed(scene, run, index, scene.wal.waitForProcessed(name, index))
+  })
+
 export const CONSUMER_WAITS = {
   waitForCaughtUp: (scene, run) => processed(scene, run, scene.wal.committedIndex, run.consumer.waitForCaughtUp()),
   waitForProcessed: waitsFor('accepted', (scene, run) => {
     const { index } = scene.newestEntry
     return processed(scene, run, index, run.consumer.waitForProcessed(index))
   }),
-  'waitForProcessed by name': waitsFor('accepted', (scene, run) => {
-    const { index } = scene.newestEntry
-    return processed(scene, run, index, scene.wal.waitForProcessed(NAME, index))
-  }),
+  'waitForProcessed by name': waitByName(NAME),
 } satisfies Rows<Running>
 
 async function stop(scene: Scene, run: Running, method: 'drain' | 'close'): Promise<void> {
@@ -198,11 +201,6 @@ export const CONSUMER_CALLS: Calls[] = [
   together('waits for a busy consumer', scene => startRun(scene, { isBusy: true }), CONSUMER_WAITS),
   ...apart('consumer', scene => startRun(scene, { isBusy: false }), CONSUMER_TASKS),
   ...apart('checkpoint', scene => storeCheckpoint(scene, 4), POSITIONS),
-  ...apart('view', startView, {
-    waitForProcessed: waitsFor('accepted', (scene, run) => {
-      const { index } = scene.newestEntry
-      return processed(scene, run, index, scene.wal.waitForProcessed('view', index))
-    }),
-  }),
+  ...apart('view', startView, { waitForProcessed: waitByName('view') }),
   ...apart('snapshots', () => undefined, { save: saveSnapshot }),
 ]

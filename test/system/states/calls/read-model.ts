@@ -1,7 +1,7 @@
 import { type ReadModel, type ReadModelOptions, readModel } from '../../../../src/index.js'
 import { check } from '../oracle.js'
 import type { Scene } from '../scene.js'
-import { newRun, processed, supervise } from './consumer.js'
+import { newRun, processed, supervise, waitByName } from './consumer.js'
 import { apart, type Rows, waitsFor } from './row.js'
 
 type Database = ReadModelOptions<string>['database']
@@ -62,10 +62,7 @@ export const RUNNING_READ_MODEL = {
     const index = Number.parseInt(model.readPosition(), 10)
     check(index === delivery.seen.at(-1)?.index, `the position ${index} is not that of the last applied entry`)
   },
-  waitForProcessed: waitsFor('accepted', (scene, subject) => {
-    const { index } = scene.newestEntry
-    return processed(scene, subject, index, scene.wal.waitForProcessed(NAME, index))
-  }),
+  waitForProcessed: waitByName(NAME),
   abort(_, subject) {
     subject.isStopping = true
     subject.stopping.abort()
