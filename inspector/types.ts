@@ -1,12 +1,12 @@
 import type { RecoveryReport, WalStats, WriterInfo } from '../src/core/types/reports.js'
-import type { Forecast } from '../src/inspector-server/forecast.js'
-import type { Sample } from '../src/inspector-server/sampler.js'
-import type { consumerView } from '../src/inspector-server/source.js'
-import type { SegmentView } from '../src/inspector-server/state.js'
-import type { VerificationState } from '../src/inspector-server/verification.js'
+import type { Forecast } from '../src/extensions/inspector/forecast.js'
+import type { Sample } from '../src/extensions/inspector/sampler.js'
+import type { consumerView } from '../src/extensions/inspector/source.js'
+import type { SegmentView } from '../src/extensions/inspector/state.js'
+import type { VerificationState } from '../src/extensions/inspector/verification.js'
 
-export type { EntryPage, EntryQuery, EntryRow, EntryView } from '../src/inspector-server/entries.js'
-export type { KeyPage } from '../src/inspector-server/keys.js'
+export type { EntryPage, EntryQuery, EntryRow, EntryView } from '../src/extensions/inspector/entries.js'
+export type { KeyPage } from '../src/extensions/inspector/keys.js'
 export type { Sample, SegmentView, VerificationState }
 export type Consumer = ReturnType<typeof consumerView>
 

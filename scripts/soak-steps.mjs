@@ -54,9 +54,10 @@ const STEPS = {
   kill9: () => seed => `node build/kills/main.js log --rounds ${seconds * 2} --seed ${seed}`,
   drill: () => seed => `node build/kills/main.js archive --rounds ${seconds} --seed ${seed}`,
   consumers: () => seed => `node build/kills/main.js consumers --rounds ${Math.max(10, seconds)} --seed ${seed}`,
-  archive: () => seed => `SEED=${seed} npx vitest run test/ship/simulation.integration.test.ts -t 'restores every'`,
+  archive: () => seed =>
+    `SEED=${seed} npx vitest run test/extensions/ship/simulation.integration.test.ts -t 'restores every'`,
   'archive-claims': () => seed =>
-    `SEED=${seed} SEEDS=${seconds} npx vitest run test/ship/claims.integration.test.ts -t 'can restore'`,
+    `SEED=${seed} SEEDS=${seconds} npx vitest run test/extensions/ship/claims.integration.test.ts -t 'can restore'`,
   async mutants() {
     const { MUTANTS } = await import(resolve('build/mutants/test/system/mutants/table.js'))
     return rotate(MUTANTS).map(({ name }) => `node build/mutants/test/system/mutants/main.js ${quote(name)}`)
@@ -69,7 +70,7 @@ const STEPS = {
   tests: () => rotate(soakTestFiles()).map(path => `WALRUS_SOAK=1 npx vitest run ${path}`),
   // .ci/run runs the whole unit tier only on the newest version.
   versions: () => ['node20', 'node22', 'node24'].map(name => `node test/system/matrix/runtimes.mjs --suites ${name}`),
-  macos: () => ['bash test/system/platforms/node.sh macos node_modules/vitest/vitest.mjs run test/shared'],
+  macos: () => ['bash test/system/platforms/node.sh macos node_modules/vitest/vitest.mjs run test/extensions/shared'],
   platforms: () => [
     runAs('windows', 'tour.mjs'),
     runAs('arm64', 'tour.mjs'),

@@ -60,7 +60,7 @@ const TESTS = {
   },
   failover: {
     about: 'Killed and partitioned NATS servers',
-    commands: [BUILD, `${VITEST} test/jetstream/failover.integration.test.ts`],
+    commands: [BUILD, `${VITEST} test/extensions/jetstream/failover.integration.test.ts`],
     env: inFull,
   },
   allocations: {

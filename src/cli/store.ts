@@ -1,9 +1,9 @@
 import { readFile, stat } from 'node:fs/promises'
-import { OBJECTS_PREFIX } from '../ship/archive.js'
-import { directoryStore } from '../ship/directory-store.js'
-import { s3 } from '../ship/s3.js'
-import type { ArchiveStore } from '../ship/store.js'
-import type { KeySource } from '../ship/types.js'
+import { OBJECTS_PREFIX } from '../extensions/ship/archive.js'
+import { directoryStore } from '../extensions/ship/directory-store.js'
+import { s3 } from '../extensions/ship/s3.js'
+import type { ArchiveStore } from '../extensions/ship/store.js'
+import type { KeySource } from '../extensions/ship/types.js'
 import { UsageError } from './run.js'
 
 /** Flags shared by the archive commands. */

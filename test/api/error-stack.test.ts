@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
+import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { json, type Wal } from '../../src/index.js'
-import { openMemoryWal } from '../../src/testing/index.js'
 
 const schema = {
   '~standard': { version: 1 as const, vendor: 'test', validate: () => ({ issues: [{ message: 'no' }] }) },

@@ -1,7 +1,7 @@
 import { inspect } from 'node:util'
 import { expect, it } from 'vitest'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { followWal, openWal } from '../../src/index.js'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
 
 it('shows the directory, status and indexes in console.log()', async () => {
   const fileSystem = new SimulatedFileSystem()

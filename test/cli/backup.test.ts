@@ -1,8 +1,8 @@
 import { cpSync, existsSync } from 'node:fs'
 import { expect, it } from 'vitest'
-import { backupWal, verifyWal } from '../../src/admin/index.js'
+import { backupWal, verifyWal } from '../../src/extensions/admin/index.js'
+import { openStateStore } from '../../src/extensions/state-store/index.js'
 import { json, openWal } from '../../src/index.js'
-import { openStateStore } from '../../src/state-store/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { indexes, useWorkingDirectory, walrus } from './in-process.js'
 

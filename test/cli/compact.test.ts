@@ -1,6 +1,6 @@
 import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
-import { inspectWal, repairWal } from '../../src/admin/index.js'
+import { inspectWal, repairWal } from '../../src/extensions/admin/index.js'
 import type { WalOptions } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { IS_WINDOWS } from '../helpers/platform.js'

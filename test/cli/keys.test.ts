@@ -1,6 +1,6 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
-import { inspectWal } from '../../src/admin/index.js'
+import { inspectWal } from '../../src/extensions/admin/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { indexes, useWorkingDirectory, walrus } from './in-process.js'
 

@@ -1,13 +1,13 @@
 import { serialize } from 'node:v8'
 import { describe, expect, test } from 'vitest'
-import { copyWal } from '../../src/admin/index.js'
-import { encodeCall } from '../../src/calls/messages.js'
 import { payloadConverter } from '../../src/cli/append.js'
 import { encodeData } from '../../src/codec/encodings/encoding.js'
 import { isJsonTooDeep, MAX_DEPTH, TOO_DEEP } from '../../src/core/depth.js'
+import { copyWal } from '../../src/extensions/admin/index.js'
+import { encodeCall } from '../../src/extensions/calls/messages.js'
+import { openStateStore } from '../../src/extensions/state-store/index.js'
+import { MemoryStorage, openMemoryWal } from '../../src/extensions/testing/index.js'
 import { bytes, type Encoding, json, structured } from '../../src/index.js'
-import { openStateStore } from '../../src/state-store/index.js'
-import { MemoryStorage, openMemoryWal } from '../../src/testing/index.js'
 import { nested, nestedJson } from '../helpers/nested.js'
 
 const custom: Encoding<unknown> = {

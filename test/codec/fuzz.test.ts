@@ -16,12 +16,12 @@ import {
 } from '../../src/codec/metadata/manifest.js'
 import type { Format, SegmentHeader } from '../../src/codec/record/format.js'
 import { WalError } from '../../src/core/errors.js'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { TwoSlotFile } from '../../src/file-system/two-slot-file.js'
 import { walkEntries } from '../../src/integrity/salvage.js'
 import { auditContent } from '../../src/segments/reading/audit.js'
 import { scanSegment } from '../../src/segments/reading/scan.js'
 import type { Walk } from '../../src/segments/reading/window.js'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { formats, headerFor, segmentBytes } from './segment-bytes.js'
 
 /** The seed is fixed for reproducibility. Environment variables override it and the number of runs. */

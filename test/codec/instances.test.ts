@@ -1,7 +1,7 @@
 import { runInNewContext } from 'node:vm'
 import { expect, test } from 'vitest'
+import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { type Encoding, json, structured } from '../../src/index.js'
-import { openMemoryWal } from '../../src/testing/index.js'
 import { walError } from '../helpers/waiting.js'
 
 class Money {

@@ -1,8 +1,8 @@
 /* Bun's v8.serialize() has a format of its own. These tests imitate its header. */
 import { join } from 'node:path'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { shareWal } from '../../src/extensions/shared/index.js'
 import { type Encoding, followWal, json, openWal, snapshotStore, structured } from '../../src/index.js'
-import { shareWal } from '../../src/shared/index.js'
 import { builtin } from '../../src/util/builtins.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 

@@ -4,7 +4,7 @@ import type { ConsumerOptions, RunOptions } from '../../src/core/types/consumers
 import type { Entry } from '../../src/core/types/entries.js'
 import type { Wal } from '../../src/core/types/log.js'
 import type { Logger } from '../../src/core/types/opening.js'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { type LogOptions, openLog } from '../helpers/open-log.js'
 import { turns, until } from '../helpers/waiting.js'

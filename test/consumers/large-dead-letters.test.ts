@@ -1,10 +1,10 @@
 import { describe, expect, test } from 'vitest'
-import { copyWal, verifyWal } from '../../src/admin/index.js'
+import { copyWal, verifyWal } from '../../src/extensions/admin/index.js'
+import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { openWal, text, type WalOptions } from '../../src/index.js'
-import { openMemoryWal } from '../../src/testing/index.js'
+import { openInRole, ROLES } from '../extensions/shared/roles.js'
 import { appendLargest, deadLetterAll, expectLetterOf } from '../helpers/dead-letters.js'
 import { CAN_SHARE } from '../helpers/platform.js'
-import { openInRole, ROLES } from '../shared/roles.js'
 
 const LIMITS: [string, WalOptions][] = [
   ['maxEntryBytes', { maxEntryBytes: 2000, maxBatchBytes: 2000 }],

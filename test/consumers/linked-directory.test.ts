@@ -1,7 +1,7 @@
 import { mkdirSync, readdirSync, renameSync, rmSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import { inspectWal, verifyWal } from '../../src/admin/index.js'
+import { inspectWal, verifyWal } from '../../src/extensions/admin/index.js'
 import { followWal } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { canLinkFiles } from '../helpers/platform.js'

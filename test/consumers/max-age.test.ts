@@ -1,5 +1,5 @@
 import { describe, expect, it, vi } from 'vitest'
-import { health } from '../../src/telemetry/health.js'
+import { health } from '../../src/api/health.js'
 import { turns, until } from '../helpers/waiting.js'
 import { MODES, outage } from './fixtures.js'
 import { range } from './helpers.js'

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { health, openWal } from '../../src/index.js'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { deferred } from '../../src/util/waiters.js'
 
 it('reports the failure of a run while another call hangs', async () => {

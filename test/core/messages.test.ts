@@ -1,8 +1,8 @@
 import { pipeline } from 'node:stream/promises'
 import { inspect } from 'node:util'
 import { expect, test } from 'vitest'
+import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { bytes, type Encoding, health, json, type Wal } from '../../src/index.js'
-import { openMemoryWal } from '../../src/testing/index.js'
 import { printable } from '../../src/util/printable.js'
 
 const CONTROLS = 'a\r\u001b[1m\u009b\u2028\u202e'

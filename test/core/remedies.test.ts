@@ -1,12 +1,12 @@
 import { expect, it } from 'vitest'
-import { backupWal } from '../../src/admin/index.js'
-import { forwardToHttp } from '../../src/http/index.js'
+import { backupWal } from '../../src/extensions/admin/index.js'
+import { forwardToHttp } from '../../src/extensions/http/index.js'
+import { openStateStore } from '../../src/extensions/state-store/index.js'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { bytes, followWal, json, openWal, type Wal } from '../../src/index.js'
-import { openStateStore } from '../../src/state-store/index.js'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { sharedFixture } from '../extensions/shared/helpers.js'
 import { openLog } from '../helpers/open-log.js'
 import { CAN_SHARE } from '../helpers/platform.js'
-import { sharedFixture } from '../shared/helpers.js'
 
 it('names json() for an object in a log without an encoding, and says that it needs a new log', async () => {
   const disk = new SimulatedFileSystem()

@@ -4,8 +4,8 @@ import { cpSync, mkdirSync, mkdtempSync, realpathSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { onTestFinished, vi } from 'vitest'
+import { freePort } from '../extensions/jetstream/server.js'
 import { findTool, requireTools } from '../helpers/machine.js'
-import { freePort } from '../jetstream/server.js'
 
 /** Starts a single OpenSearch node that lives until the test ends. */
 export async function startOpenSearch() {

@@ -1,8 +1,8 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { transformSync } from 'rolldown/utils'
+import { programDirectory } from '../extensions/pino/app.js'
 import { fromRoot } from '../helpers/project.js'
-import { programDirectory } from '../pino/app.js'
 
 /** Returns the samples of a page, in order. */
 export function samples(page: string): string[] {

@@ -3,9 +3,9 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { readdirSync } from 'node:fs'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
+import { eventually } from '../extensions/jetstream/helpers.js'
 import { requireTools } from '../helpers/machine.js'
 import { assertBuildIsFresh, projectRoot } from '../helpers/project.js'
-import { eventually } from '../jetstream/helpers.js'
 import { workingDirectory } from './harness.js'
 
 beforeAll(() => {

@@ -7,9 +7,9 @@ import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { Admin } from '@platformatic/kafka'
 import { onTestFinished, vi } from 'vitest'
+import { freePort, killProcess } from '../extensions/jetstream/server.js'
 import { fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { freePort, killProcess } from '../jetstream/server.js'
 
 export interface KafkaServer {
   /** The address of node 1, which is also the controller. */

@@ -12,11 +12,11 @@ import { MeterProvider, PeriodicExportingMetricReader } from '@opentelemetry/sdk
 import { BasicTracerProvider, BatchSpanProcessor } from '@opentelemetry/sdk-trace-base'
 import { expect, it, onTestFinished } from 'vitest'
 import { type DurableExporterOptions, openDurableExporter } from '../../examples/integrations/otlp-exporter.js'
+import { startSink } from '../extensions/http/sink.js'
+import { freePort } from '../extensions/jetstream/server.js'
+import { programDirectory } from '../extensions/pino/app.js'
 import { requireTools } from '../helpers/machine.js'
 import { IS_SOAK } from '../helpers/tier.js'
-import { startSink } from '../http/sink.js'
-import { freePort } from '../jetstream/server.js'
-import { programDirectory } from '../pino/app.js'
 import { range } from '../system/contract/fixture.js'
 
 /** Each function connects the real SDK to the exporter. `emit()` creates one item that contains `name`. */

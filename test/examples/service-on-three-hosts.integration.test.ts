@@ -3,10 +3,10 @@ import { once } from 'node:events'
 import { join } from 'node:path'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { expect, it, onTestFinished, vi } from 'vitest'
+import { followJetStreamWal } from '../../src/extensions/jetstream/index.js'
 import { json } from '../../src/index.js'
-import { followJetStreamWal } from '../../src/jetstream/index.js'
-import { NatsCluster } from '../jetstream/cluster.js'
-import { freePort, killProcess } from '../jetstream/server.js'
+import { NatsCluster } from '../extensions/jetstream/cluster.js'
+import { freePort, killProcess } from '../extensions/jetstream/server.js'
 import { compileExamples } from './compile.js'
 
 const eventually = <T>(check: () => T | Promise<T>) => vi.waitFor(check, { timeout: 100_000, interval: 100 })

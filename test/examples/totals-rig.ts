@@ -10,8 +10,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
 import type { NatsConnection } from '@nats-io/transport-node'
 import { expect, onTestFinished, vi } from 'vitest'
-import type { NatsCluster } from '../jetstream/cluster.js'
-import { freePort, killProcess } from '../jetstream/server.js'
+import type { NatsCluster } from '../extensions/jetstream/cluster.js'
+import { freePort, killProcess } from '../extensions/jetstream/server.js'
 
 export const PARTITIONS = [0, 1, 2]
 const SERVERS = ['127.0.0.1:4222', '127.0.0.1:4223', '127.0.0.1:4224']

@@ -1,7 +1,7 @@
 import { expect, it } from 'vitest'
 import { needsOwnBytes } from '../../src/codec/encodings/encoding.js'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { bytes, json, openWal, structured, text } from '../../src/index.js'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
 
 const encoding = { name: 'view', encode: (data: Buffer) => data, decode: (stored: Buffer) => stored.subarray() }
 

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { openWal } from '../../src/index.js'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
 
 it('reports WAL_IO, and no truncation, if it cannot read the producers of a log without entries', async () => {
   const fileSystem = new SimulatedFileSystem()

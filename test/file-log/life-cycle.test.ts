@@ -1,9 +1,9 @@
 import { expect, it } from 'vitest'
 import { WalError } from '../../src/core/errors.js'
 import { internalsOf } from '../../src/core/internals.js'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { followWal, openWal } from '../../src/index.js'
 import type { LogWriter } from '../../src/log/writing/log-writer.js'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { deferred } from '../../src/util/waiters.js'
 import { turns } from '../helpers/waiting.js'
 

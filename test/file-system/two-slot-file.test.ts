@@ -1,12 +1,12 @@
 import { describe, expect, test } from 'vitest'
 import { BLOCK_PAYLOAD_OFFSET, finishBlock } from '../../src/codec/metadata/block.js'
+import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import {
   readSlots,
   TWO_SLOT_FILE_BYTES,
   TWO_SLOT_PAYLOAD_MAX_BYTES,
   TwoSlotFile,
 } from '../../src/file-system/two-slot-file.js'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 
 const PATH = '/dir/value'
 const MAGIC = 'WALTEST1'

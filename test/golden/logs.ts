@@ -1,11 +1,11 @@
-import { repairWal } from '../../src/admin/index.js'
 import type { LogBackend } from '../../src/core/backend.js'
 import { internalsOf } from '../../src/core/internals.js'
 import type { Encoding } from '../../src/core/types/entries.js'
 import type { Wal } from '../../src/core/types/log.js'
 import type { WalOptions } from '../../src/core/types/opening.js'
+import { repairWal } from '../../src/extensions/admin/index.js'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { bytes, json, text, type WalError } from '../../src/index.js'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
 import { directory, openLog } from '../helpers/open-log.js'
 
 export interface GoldenLog {

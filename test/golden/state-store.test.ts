@@ -1,9 +1,9 @@
 import { cpSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
+import { catchUp, count, dataOf, feed, logAt, stateOf, storeOn } from '../extensions/state-store/helpers.js'
 import { fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { catchUp, count, dataOf, feed, logAt, stateOf, storeOn } from '../state-store/helpers.js'
 
 /**
  * The logs of a state store of release 0.1: a rewrite, a deletion, a position, and a last commit that did not reach the

@@ -2,7 +2,7 @@ import { text } from '../../src/codec/encodings/encoding.js'
 import type { Log } from '../../src/core/backend.js'
 import { internalsOf } from '../../src/core/internals.js'
 import type { Encoding } from '../../src/core/types/entries.js'
-import { type MemoryWalOptions, openMemoryWal } from '../../src/testing/index.js'
+import { type MemoryWalOptions, openMemoryWal } from '../../src/extensions/testing/index.js'
 
 /** Opens a log on a simulated disk and exposes its backend, for tests of the layers between `Wal` and the backend. */
 export async function openFileLog<T, In>(options: MemoryWalOptions & { encoding: Encoding<In, T> }) {

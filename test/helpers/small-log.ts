@@ -1,5 +1,5 @@
 import type { ReadOptions } from '../../src/core/types/reading.js'
-import { SimulatedFileSystem, type SimulatedFileSystemOptions } from '../../src/testing/index.js'
+import { SimulatedFileSystem, type SimulatedFileSystemOptions } from '../../src/extensions/testing/index.js'
 import { type BytesWal, directory, openBytes } from './open-log.js'
 
 export interface Written {

@@ -1,7 +1,7 @@
 import { randomBytes } from 'node:crypto'
 import { describe, expect, it } from 'vitest'
-import { backupWal, inspectWal, repairWal, trimWal, verifyWal } from '../../src/admin/index.js'
 import { resize } from '../../src/core/tuning.js'
+import { backupWal, inspectWal, repairWal, trimWal, verifyWal } from '../../src/extensions/admin/index.js'
 import { bytes, followWal } from '../../src/index.js'
 import { compressed, isGzip } from '../helpers/compressed.js'
 import { type BytesWal, directory, openBytes } from '../helpers/open-log.js'

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { verifyWal } from '../../src/admin/index.js'
+import { verifyWal } from '../../src/extensions/admin/index.js'
 import { type BytesWal, directory, openBytes } from '../helpers/open-log.js'
 import { readAll, type Written } from '../helpers/small-log.js'
 import { closedImage, type Files, filesIn, restore, withFile } from './image.js'

@@ -1,6 +1,6 @@
 import type { WalOptions } from '../../src/core/types/opening.js'
 import type { SegmentInfo } from '../../src/core/types/reports.js'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { type BytesWal, directory, openBytes } from '../helpers/open-log.js'
 import { readAll, type Written } from '../helpers/small-log.js'
 

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { verifyWal } from '../../src/admin/index.js'
+import { verifyWal } from '../../src/extensions/admin/index.js'
 import { type BytesWal, directory } from '../helpers/open-log.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { closedImage, type Files, fillThreeSegments, killedImage, restore, withBitFlipped, withFile } from './image.js'

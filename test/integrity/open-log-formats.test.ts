@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { openBytes } from '../helpers/open-log.js'
 import { flipBit, readAll, segmentsIn } from '../helpers/small-log.js'
 

@@ -1,7 +1,7 @@
 import type { WalOptions } from '../../src/core/types/opening.js'
 import type { RecoveryReport } from '../../src/core/types/reports.js'
+import type { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { WalError } from '../../src/index.js'
-import type { SimulatedFileSystem } from '../../src/testing/index.js'
 import { openBytes } from '../helpers/open-log.js'
 import type { Written } from '../helpers/small-log.js'
 import { type Files, type Image, restore } from './image.js'

@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { repairWal, verifyWal } from '../../src/admin/index.js'
+import { repairWal, verifyWal } from '../../src/extensions/admin/index.js'
 import { directory, openBytes } from '../helpers/open-log.js'
 import { readAll } from '../helpers/small-log.js'
 import { IS_SOAK } from '../helpers/tier.js'

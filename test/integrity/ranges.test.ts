@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { repairWal, verifyWal } from '../../src/admin/index.js'
-import { SimulatedFileSystem } from '../../src/testing/index.js'
+import { repairWal, verifyWal } from '../../src/extensions/admin/index.js'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
 import { flipBit, readUsedBytes } from '../helpers/small-log.js'
 import { rejection } from '../helpers/waiting.js'

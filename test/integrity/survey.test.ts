@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
+import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
+import { isModifying } from '../../src/extensions/testing/simulation/operation.js'
 import { surveyLog } from '../../src/integrity/survey.js'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
-import { isModifying } from '../../src/testing/simulation/operation.js'
 import { walError } from '../helpers/waiting.js'
 import { closedImage, type Files, restore, withFile } from './image.js'
 

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
+import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import { snapshotStore, type WalOptions } from '../../src/index.js'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
 import { turns, walError } from '../helpers/waiting.js'

@@ -2,14 +2,14 @@ import { Readable } from 'node:stream'
 import { finished, pipeline } from 'node:stream/promises'
 import { expect, test } from 'vitest'
 import type { Wal } from '../../src/core/types/log.js'
-import { DiskSwitch } from '../../src/testing/disk-switch.js'
-import { SimulatedFileSystem } from '../../src/testing/simulated.js'
+import { DiskSwitch } from '../../src/extensions/testing/disk-switch.js'
+import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
+import { sharedFixture } from '../extensions/shared/helpers.js'
 import { countRetained } from '../helpers/garbage.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { openLog } from '../helpers/open-log.js'
 import { CAN_SHARE } from '../helpers/platform.js'
 import { until } from '../helpers/waiting.js'
-import { sharedFixture } from '../shared/helpers.js'
 
 const ROWS = 200
 const highWaterMark = 100_000

@@ -1,11 +1,11 @@
-/* Concurrent callers share their fsyncs, however they write. test/jetstream/group-commit counts the commits there. */
+/* Concurrent callers share their fsyncs, however they write. test/extensions/jetstream/group-commit counts the commits there. */
 import { describe, expect, test } from 'vitest'
 import type { Wal } from '../../src/core/types/log.js'
 import { deferred } from '../../src/util/waiters.js'
+import { sharedFixture } from '../extensions/shared/helpers.js'
 import { openLog } from '../helpers/open-log.js'
 import { CAN_SHARE } from '../helpers/platform.js'
 import { OPERATIONS, waysToWrite, writeConcurrently } from '../helpers/ways-to-write.js'
-import { sharedFixture } from '../shared/helpers.js'
 
 /** A log that nobody asks to sync would show the same fault in its commits. */
 function expectShared(wal: Wal<string>, hasRecords: boolean): void {

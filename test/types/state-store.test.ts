@@ -1,8 +1,8 @@
 import { expect, expectTypeOf, it } from 'vitest'
+import { openStateStore } from '../../src/extensions/state-store/index.js'
+import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { type BackupReport, json } from '../../src/index.js'
-import { openStateStore } from '../../src/state-store/index.js'
-import { openMemoryWal } from '../../src/testing/index.js'
-import { closeAfterTest, memoryLog } from '../state-store/helpers.js'
+import { closeAfterTest, memoryLog } from '../extensions/state-store/helpers.js'
 
 type Json = string | number | Json[] | { [key: string]: Json }
 interface Session {

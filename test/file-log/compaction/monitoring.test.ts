@@ -1,9 +1,9 @@
 import { expect, it } from 'vitest'
 import { decodeManifest, encodeManifest } from '../../../src/codec/metadata/manifest.js'
 import type { Wal } from '../../../src/core/types/log.js'
+import { readGauges } from '../../../src/extensions/telemetry/metrics/gauges.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { readManifest } from '../../../src/segments/catalog/load.js'
-import { readGauges } from '../../../src/telemetry/metrics/gauges.js'
-import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'
 

@@ -1,6 +1,6 @@
 import { describe, expect, it, onTestFinished } from 'vitest'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal, openWal, type WalReader } from '../../../src/index.js'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { turns, walError } from '../../helpers/waiting.js'
 

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { internalsOf } from '../../../src/core/internals.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { WalReader } from '../../../src/index.js'
-import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { closeAfterEach, directory, openBytes, openLog } from '../../helpers/open-log.js'
 import { filesIn, fill, follow, indexesOf, LIVE, stopAt } from './fixture.js'
 

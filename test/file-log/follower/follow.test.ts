@@ -1,7 +1,7 @@
 import { beforeEach, describe, expect, it } from 'vitest'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { Encoding, FollowOptions, Wal, WalOptions, WalReader } from '../../../src/index.js'
 import { bytes, followWal, json, structured, text } from '../../../src/index.js'
-import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
 import { until, walError } from '../../helpers/waiting.js'
 

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal, openWal } from '../../../src/index.js'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
 
 it.each([{ reverse: true }, { from: { timestamp: 0 } }])('fails a replay of a missing file: %o', async options => {
   const fileSystem = new SimulatedFileSystem()

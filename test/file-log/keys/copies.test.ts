@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
-import { backupWal, copyWal, repairWal, trimWal, verifyWal } from '../../../src/admin/index.js'
+import { backupWal, copyWal, repairWal, trimWal, verifyWal } from '../../../src/extensions/admin/index.js'
 import type { Wal } from '../../../src/index.js'
+import { ArchiveFixture, shippedLog } from '../../extensions/ship/fixture.js'
 import { walError } from '../../helpers/waiting.js'
-import { ArchiveFixture, shippedLog } from '../../ship/fixture.js'
 import { expectIndexMatchesScan, FORMATS, sequences, writeHistory } from './fixture.js'
 
 const FINAL = { idle: 1, busy: 12 }

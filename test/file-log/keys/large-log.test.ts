@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { openLog } from '../../helpers/open-log.js'
 import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
 

@@ -1,5 +1,5 @@
 import { expect, it, vi } from 'vitest'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { openLog } from '../../helpers/open-log.js'
 import { range } from '../../system/contract/fixture.js'
 import { FORMATS } from './fixture.js'

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import type { Wal, WalOptions } from '../../../src/index.js'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { openLog } from '../../helpers/open-log.js'
 import { turns } from '../../helpers/waiting.js'
 import { CountingFileSystem } from '../../system/guard/counting-file-system.js'

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { openLog } from '../../helpers/open-log.js'
 import { WatchedReads } from '../../helpers/watched-reads.js'
 

@@ -1,7 +1,7 @@
 import { MessageChannel, markAsUntransferable } from 'node:worker_threads'
 import { afterEach, describe, expect, it } from 'vitest'
 import type { Entry } from '../../../src/core/types/entries.js'
-import { openMemoryWal } from '../../../src/testing/index.js'
+import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 
 let wal: BytesWal

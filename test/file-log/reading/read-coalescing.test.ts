@@ -1,5 +1,5 @@
 import { beforeEach, describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 import { SMALL } from '../../helpers/tuning.js'
 import { useTuning } from '../../helpers/use-tuning.js'

@@ -1,9 +1,9 @@
 import { readdirSync, rmSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { sizes } from '../../../src/core/tuning.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { SegmentFiles } from '../../../src/file-log/reading/segment-files.js'
 import type { Segment } from '../../../src/segments/model/segment.js'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { openBytes } from '../../helpers/open-log.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 

@@ -1,6 +1,6 @@
 import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { beforeEach, describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 

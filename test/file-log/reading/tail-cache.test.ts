@@ -1,8 +1,8 @@
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { allocateMemory, EntryPositions } from '../../../src/codec/bytes/memory.js'
 import { resize } from '../../../src/core/tuning.js'
+import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { type EntryBlock, TailCache } from '../../../src/file-log/reading/tail-cache.js'
-import { openMemoryWal } from '../../../src/testing/index.js'
 import { countRetained } from '../../helpers/garbage.js'
 
 const BLOCK_BYTES = 1000

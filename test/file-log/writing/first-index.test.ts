@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
 import { segmentsIn } from '../../helpers/small-log.js'
 

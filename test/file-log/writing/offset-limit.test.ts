@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
-import { verifyWal } from '../../../src/admin/index.js'
 import { resize } from '../../../src/core/tuning.js'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { verifyWal } from '../../../src/extensions/admin/index.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { directory, openLog } from '../../helpers/open-log.js'
 import { useTuning } from '../../helpers/use-tuning.js'
 

@@ -1,7 +1,7 @@
 import { expect, it } from 'vitest'
-import { repairWal } from '../../../src/admin/index.js'
-import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
-import { Random } from '../../../src/testing/simulation/random.js'
+import { repairWal } from '../../../src/extensions/admin/index.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
+import { Random } from '../../../src/extensions/testing/simulation/random.js'
 import { openLog } from '../../helpers/open-log.js'
 import { turns } from '../../helpers/waiting.js'
 

@@ -1,9 +1,9 @@
 import { expect, it, onTestFinished, vi } from 'vitest'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { EntryScanner } from '../../../src/segments/reading/entry-scanner.js'
 import { ProducerReader } from '../../../src/segments/reading/producers.js'
 import { ScanFailure } from '../../../src/segments/reading/scan.js'
 import { openStore } from '../../../src/segments/recovery/open-store.js'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { openLog } from '../../helpers/open-log.js'
 import { storeContext } from '../../helpers/store.js'
 

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { openBytes } from '../../helpers/open-log.js'
 import { until } from '../../helpers/waiting.js'
 

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
-import type { SimulatedOperation } from '../../../src/testing/simulation/operation.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
+import type { SimulatedOperation } from '../../../src/extensions/testing/simulation/operation.js'
 import { openBytes } from '../../helpers/open-log.js'
 
 describe('a failed open', () => {

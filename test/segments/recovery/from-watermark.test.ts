@@ -5,8 +5,8 @@ import {
   type RecoveryStart,
   WATERMARK_MAGIC,
 } from '../../../src/codec/metadata/manifest.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { TwoSlotFile } from '../../../src/file-system/two-slot-file.js'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { nextTurn } from '../../../src/util/timers.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, directory, type LogOptions, openLog } from '../../helpers/open-log.js'

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { directory, openBytes } from '../../helpers/open-log.js'
 import { readAll, segmentsIn, threeSegments } from '../../helpers/small-log.js'
 import { rechecksumBlock } from '../../system/crash/structure/rechecksum.js'

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { verifyWal } from '../../../src/admin/index.js'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { verifyWal } from '../../../src/extensions/admin/index.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { type BytesWal, directory, openBytes } from '../../helpers/open-log.js'
 
 const SMALL = { maxEntryBytes: 100 }

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { openLog } from '../../helpers/open-log.js'
 
 it('recovers an NDJSON log whose last durable commit is longer than a page', async () => {

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import type { Wal } from '../../../src/core/types/log.js'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { nextTurn } from '../../../src/util/timers.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'

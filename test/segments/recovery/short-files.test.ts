@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { verifyWal } from '../../../src/admin/index.js'
-import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { verifyWal } from '../../../src/extensions/admin/index.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { openLog } from '../../helpers/open-log.js'
 
 describe.each(['manifest', 'watermark', 'consumers/view'])('%s', name => {

@@ -3,8 +3,8 @@ import { finished } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
 import { bytes } from '../../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../../src/core/types/log.js'
-import { StoreLog } from '../../../src/state-store/store-log.js'
-import type { File } from '../../../src/testing/index.js'
+import { StoreLog } from '../../../src/extensions/state-store/store-log.js'
+import type { File } from '../../../src/extensions/testing/index.js'
 import { rejection, turns, until, walError } from '../../helpers/waiting.js'
 import {
   collectData,

@@ -1,10 +1,10 @@
-import { aggregates } from '../../../src/aggregates/aggregates.js'
 import { WalError } from '../../../src/core/errors.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import type { Wal } from '../../../src/core/types/log.js'
+import { aggregates } from '../../../src/event-sourcing/aggregates/aggregates.js'
+import type { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { FileWriter } from '../../../src/file-log/writing/file-writer.js'
 import { STATES_NAME } from '../../../src/segments/model/name.js'
-import type { SimulatedFileSystem } from '../../../src/testing/simulated.js'
 import { KEYS } from './read-state.js'
 import { Violation } from './violation.js'
 

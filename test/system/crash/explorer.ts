@@ -1,6 +1,6 @@
 import type { WalOptions } from '../../../src/core/types/opening.js'
-import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
-import { Random } from '../../../src/testing/simulation/random.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
+import { Random } from '../../../src/extensions/testing/simulation/random.js'
 import { checkFollower } from './check-follower.js'
 import { seedRandomBytes } from './determinism.js'
 import { asViolation, DIRECTORY, Harness } from './harness.js'

@@ -1,6 +1,6 @@
-import type { SimulatedFileSystem } from '../../../src/testing/simulated.js'
-import type { SimulatedFault } from '../../../src/testing/simulation/faults.js'
-import type { SimulatedOperation } from '../../../src/testing/simulation/operation.js'
+import type { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
+import type { SimulatedFault } from '../../../src/extensions/testing/simulation/faults.js'
+import type { SimulatedOperation } from '../../../src/extensions/testing/simulation/operation.js'
 
 /** What the application does while the operation that will fail is in flight, or once that has paused the log. */
 export const REACTIONS = ['none', 'sync', 'close', 'closeWhenPaused'] as const

@@ -1,6 +1,6 @@
 import { parseArgs } from 'node:util'
 import { Worker } from 'node:worker_threads'
-import { Random } from '../../../src/testing/simulation/random.js'
+import { Random } from '../../../src/extensions/testing/simulation/random.js'
 import { Explorer } from './explorer.js'
 import { FaultLoop, type Injection } from './fault-loop.js'
 import { parsePath } from './path.js'

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import type { WalOptions } from '../../../src/core/types/opening.js'
-import { SimulatedFileSystem } from '../../../src/testing/simulated.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { Harness, type HarnessOptions } from './harness.js'
 import { Oracle } from './oracle.js'
 

@@ -2,10 +2,10 @@ import { randomUUID } from 'node:crypto'
 import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import type { NatsConnection } from '@nats-io/transport-node'
+import { followJetStreamWal, openJetStreamWal } from '../../../src/extensions/jetstream/index.js'
+import { directoryStore, restoreWal, shipWal, type WalShipper } from '../../../src/extensions/ship/index.js'
+import { MemoryStorage, type MemoryWal, openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { followWal, openWal, text } from '../../../src/index.js'
-import { followJetStreamWal, openJetStreamWal } from '../../../src/jetstream/index.js'
-import { directoryStore, restoreWal, shipWal, type WalShipper } from '../../../src/ship/index.js'
-import { MemoryStorage, type MemoryWal, openMemoryWal } from '../../../src/testing/index.js'
 import type { Backend } from './runner.js'
 
 const encoding = text()

@@ -5,7 +5,7 @@ import { existsSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileS
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
-import { verifyWal } from '../../../src/admin/index.js'
+import { verifyWal } from '../../../src/extensions/admin/index.js'
 import { followWal, openWal, text, WalError } from '../../../src/index.js'
 import { execFileSync } from '../../helpers/sync-process.js'
 import type { LogState } from '../crash/oracle.js'

@@ -1,5 +1,5 @@
 import type { WalOptions } from '../../../src/core/types/opening.js'
-import { Random } from '../../../src/testing/simulation/random.js'
+import { Random } from '../../../src/extensions/testing/simulation/random.js'
 
 const WEIGHTS = {
   append: 12,

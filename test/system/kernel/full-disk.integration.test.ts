@@ -1,7 +1,7 @@
 import { closeSync, openSync, statfsSync, writeFileSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import { trimWal } from '../../../src/admin/trim.js'
+import { trimWal } from '../../../src/extensions/admin/trim.js'
 import { verifyWal } from '../../../src/integrity/verify.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'

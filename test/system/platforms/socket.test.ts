@@ -4,10 +4,10 @@ import { dirname, join } from 'node:path'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { connectLocal, listenLocal } from '../../../src/file-system/local-socket.js'
 import { json, openWal } from '../../../src/index.js'
+import { sharedFixture } from '../../extensions/shared/helpers.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
-import { sharedFixture } from '../../shared/helpers.js'
 
 /** Replaces a function of node:fs/promises until the test ends. */
 function replace(name: 'chmod' | 'lchown' | 'rename', replacement: (path: string, ...rest: never[]) => Promise<void>) {

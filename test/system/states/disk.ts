@@ -1,4 +1,4 @@
-import type { SimulatedFileSystem, SimulatedOperation } from '../../../src/testing/index.js'
+import type { SimulatedFileSystem, SimulatedOperation } from '../../../src/extensions/testing/index.js'
 import { nextTurn } from '../../../src/util/timers.js'
 import { deferred } from '../../../src/util/waiters.js'
 

@@ -1,5 +1,5 @@
 import { crc32 } from 'node:zlib'
-import type { SimulatedFileSystem } from '../../../src/testing/index.js'
+import type { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { openLog } from '../../helpers/open-log.js'

@@ -1,8 +1,8 @@
 // The log of one cell, and the steps that states, calls and sequels share. Each step tells the oracle what it claims.
 import { Subject } from 'rxjs'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { follow } from '../../../src/file-log/follow.js'
 import { text, type Wal, type WalError, type WalReader } from '../../../src/index.js'
-import { SimulatedFileSystem } from '../../../src/testing/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { ManualClock } from '../../helpers/manual-clock.js'

@@ -1,7 +1,8 @@
 // The oracle. When a promise claims that entries are stored, the disk is copied in that same microtask, as power loss or
 // SIGKILL would leave it. The copy is opened later, and must bear out every claim that had been made by then.
+
+import type { SimulatedFileSystem } from '../../../../src/extensions/testing/simulated.js'
 import { type Entry, json, openWal, type Wal } from '../../../../src/index.js'
-import type { SimulatedFileSystem } from '../../../../src/testing/simulated.js'
 import { DIRECTORY, SILENT } from '../harness.js'
 import { Violation } from '../violation.js'
 import { HOLDER, KEYS, textOf, type Value, type World } from './world.js'

@@ -1,4 +1,4 @@
-import type { Random } from '../../../../src/testing/simulation/random.js'
+import type { Random } from '../../../../src/extensions/testing/simulation/random.js'
 import { commitsIn, headerOf, rechecksumBlock, rechecksumCommit, rechecksumLine } from './rechecksum.js'
 
 export type Files = Map<string, Buffer>

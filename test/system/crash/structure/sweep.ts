@@ -1,5 +1,5 @@
 import { resize } from '../../../../src/core/tuning.js'
-import { Random } from '../../../../src/testing/simulation/random.js'
+import { Random } from '../../../../src/extensions/testing/simulation/random.js'
 import { seedRandomBytes } from '../determinism.js'
 import { Violation } from '../violation.js'
 import { checkDirectory } from './check.js'

@@ -1,8 +1,8 @@
 // What arguments, results and errors become on their way, and what a failing `serve` or `onOwner` does to a process.
 import { isDeepStrictEqual } from 'node:util'
+import type { SharedWal } from '../../../../src/extensions/shared/index.js'
+import { shareWith } from '../../../../src/extensions/shared/share.js'
 import { health, json, WalError } from '../../../../src/index.js'
-import type { SharedWal } from '../../../../src/shared/index.js'
-import { shareWith } from '../../../../src/shared/share.js'
 import type { Run } from '../run.js'
 import { sleep } from '../time.js'
 import { type Machine, Process } from '../world/processes.js'

@@ -1,4 +1,4 @@
-import { copyWal } from '../../../../src/admin/index.js'
+import { copyWal } from '../../../../src/extensions/admin/index.js'
 import { json, openWal } from '../../../../src/index.js'
 import { allows } from '../exceptions.js'
 import { after, clock, MINUTE, SECOND, sleep } from '../time.js'

@@ -1,4 +1,4 @@
-import type { PinoTransportOptions } from '../../../../src/pino/index.js'
+import type { PinoTransportOptions } from '../../../../src/extensions/pino/index.js'
 import type { Random } from '../random.js'
 import { MINUTE, SECOND } from '../time.js'
 import type { SinkFault } from '../world/sink.js'

@@ -1,4 +1,4 @@
-import { SimulatedFileSystem, type SimulatedOperation } from '../../../../src/testing/index.js'
+import { SimulatedFileSystem, type SimulatedOperation } from '../../../../src/extensions/testing/index.js'
 import { Random } from '../random.js'
 import { after, clock, never, productTimers, sleep } from '../time.js'
 

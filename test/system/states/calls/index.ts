@@ -1,5 +1,5 @@
+import type { WalShipper } from '../../../../src/extensions/ship/index.js'
 import type { ReadModel, Wal, WalConsumer, WalReader } from '../../../../src/index.js'
-import type { WalShipper } from '../../../../src/ship/index.js'
 import { CONSUMER_CALLS, CONSUMER_TASKS, CONSUMER_WAITS, FOLLOWER_CONSUMERS, POSITIONS, STARTS } from './consumer.js'
 import { READ_MODEL, READ_MODEL_CALLS, RUNNING_READ_MODEL } from './read-model.js'
 import { FOLLOWER_ROWS, READER_CALLS, READS } from './reader.js'

@@ -1,5 +1,5 @@
 // A call or a run rejects only with an error that the world explains.
-import { HttpError } from '../../../../../src/http/index.js'
+import { HttpError } from '../../../../../src/extensions/http/index.js'
 import type { WalError } from '../../../../../src/index.js'
 import { allows } from '../../exceptions.js'
 import { withoutValues } from '../../run.js'

@@ -1,0 +1,21 @@
+import { internalsOf, type WalInternals } from '../../core/internals.js'
+import type { Wal } from '../../core/types/log.js'
+import { checkArgument } from '../../core/validate.js'
+
+/** The log that commands run on, with the internals that they need. */
+export interface Writer<Out, In = Out> extends Pick<WalInternals, 'log' | 'logger'> {
+  readonly wal: Wal<Out, In>
+}
+
+const writerRule = {
+  must: "be the writer of a log, such as the result of openWal() or the log that 'serve' receives",
+  isType: (value: unknown) =>
+    typeof (value as Wal<unknown> | undefined)?.submit === 'function' && internalsOf(value as object) !== undefined,
+}
+
+/** Throws a TypeError that names `call` if `wal` is not the writer of a log. */
+export function writerOf<Out, In>(call: string, wal: Wal<Out, In>): Writer<Out, In> {
+  checkArgument(call, 'wal', wal, writerRule)
+  const { log, logger } = internalsOf(wal)!
+  return { wal, log, logger }
+}

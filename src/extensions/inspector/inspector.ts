@@ -1,0 +1,85 @@
+import { randomBytes } from 'node:crypto'
+import type { WalReader } from '../../core/types/log.js'
+import { checkArgument, rules } from '../../core/validate.js'
+import { systemClock } from '../../util/clock.js'
+import { createHandler, handleWeb, type Inspector } from './adapters.js'
+import { CompressedSizes } from './compressed-sizes.js'
+import { Epochs } from './epochs.js'
+import { Guard } from './guard.js'
+import { HttpError, type HttpRequest, type HttpResponse, jsonResponse } from './http.js'
+import { checkInspectorOptions, type InspectorOptions } from './options.js'
+import { dispatch } from './routes.js'
+import { Sampler } from './sampler.js'
+import { type InspectedLog, inspectedLog } from './source.js'
+import { Verification } from './verification.js'
+
+const TOKEN_BYTES = 24
+
+/** Security headers for every response: no external resources and no framing. */
+const HEADERS = {
+  'content-security-policy':
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+  'cache-control': 'no-store',
+  'cross-origin-opener-policy': 'same-origin',
+  'cross-origin-resource-policy': 'same-origin',
+  'referrer-policy': 'no-referrer',
+  'x-content-type-options': 'nosniff',
+  'x-frame-options': 'DENY',
+}
+
+/**
+ * Creates a request handler that serves a web UI for the log's entries, segments, consumers, latency and disk usage.
+ * Works with node:http, Express, Fastify and Hono. By default it is read-only, requires a token and accepts only
+ * loopback connections. It does not keep the process alive.
+ *
+ * @throws WAL_INVALID_OPTION, or TypeError for an argument of the wrong type.
+ * @experimental
+ */
+export function inspectorFor(wal: WalReader<unknown>, options: InspectorOptions = {}): Inspector {
+  checkArgument('inspectorFor()', 'wal', wal, rules.localLog)
+  return createInspector(inspectedLog(wal), options)
+}
+
+/** Like `inspectorFor`, with a custom data source. */
+export function createInspector(log: InspectedLog, options: InspectorOptions): Inspector {
+  checkInspectorOptions(options)
+  const token = options.token === false ? undefined : (options.token ?? randomBytes(TOKEN_BYTES).toString('base64url'))
+  const guard = new Guard(token, options)
+  const sampler = new Sampler(log, systemClock)
+  const verification = new Verification(log.reader)
+  const config = {
+    log,
+    options,
+    sampler,
+    verification,
+    epochs: new Epochs(log.reader.directory),
+    compressedSizes: new CompressedSizes(),
+  }
+  let isClosed = false
+  const handle = async (request: HttpRequest): Promise<HttpResponse> => {
+    try {
+      guard.authorize(request)
+      if (isClosed) throw new HttpError(410, 'The inspector was closed.')
+      return withSecurityHeaders(await dispatch(request, config))
+    } catch (error) {
+      return withSecurityHeaders(errorResponse(error))
+    }
+  }
+  const close = () => {
+    isClosed = true
+    sampler.close()
+    verification.stop()
+  }
+  const fetch: Inspector['fetch'] = request => handleWeb(request, handle, { base: options.path ?? '/' })
+  return Object.assign(createHandler(handle, options.path), { token, fetch, close }) as Inspector
+}
+
+function withSecurityHeaders(response: HttpResponse): HttpResponse {
+  return { ...response, headers: { ...HEADERS, ...response.headers } }
+}
+
+/** Converts every error to a response, so that the inspector cannot crash the host application. */
+function errorResponse(error: unknown): HttpResponse {
+  const status = error instanceof HttpError ? error.status : 500
+  return jsonResponse({ error: error instanceof Error ? error.message : String(error) }, status)
+}

@@ -1,0 +1,33 @@
+import { WalError } from '../../core/errors.js'
+import type { WalReader } from '../../core/types/log.js'
+import { lastEntryOf } from './entries.js'
+
+const PAGE_KEYS = 100
+
+/** A key with its last entry, or with the reason why that entry cannot be read. */
+export type KeyRow = { key: string } & ({ version: number; index: number; timestamp: number } | { error: string })
+
+export interface KeyPage {
+  keys: KeyRow[]
+  /** The `after` value of the next page. Undefined on the last page. */
+  next: string | undefined
+}
+
+/** Lists one page of keys in sorted order. An empty `after` starts at the first key. */
+export async function listKeys(reader: WalReader<unknown>, prefix: string, after: string): Promise<KeyPage> {
+  const scope = prefix === '' ? {} : { keyPrefix: prefix }
+  const names = await reader.keys({ ...scope, after: after || undefined, limit: PAGE_KEYS + 1 }).toArray()
+  const keys: KeyRow[] = []
+  for (const key of names.slice(0, PAGE_KEYS)) {
+    try {
+      // Undefined if the key was removed after it was listed.
+      const entry = await lastEntryOf(reader, key)
+      if (entry !== undefined)
+        keys.push({ key, version: entry.version!, index: entry.index, timestamp: entry.timestamp })
+    } catch (error) {
+      if (!(error instanceof WalError) || error.code === 'WAL_CLOSED') throw error
+      keys.push({ key, error: error.message })
+    }
+  }
+  return { keys, next: names.length > PAGE_KEYS ? names[PAGE_KEYS - 1] : undefined }
+}

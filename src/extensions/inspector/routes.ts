@@ -1,0 +1,102 @@
+import { brotliDecompressSync } from 'node:zlib'
+import { WalError } from '../../core/errors.js'
+import { findAsset } from './assets.js'
+import { exportEntries, indexAt, listEntries, MAX_PAGE_ENTRIES, readEntry, readRows, searchEntries } from './entries.js'
+import { FilterError } from './filter.js'
+import { HttpError, type HttpRequest, type HttpResponse, jsonResponse, textResponse } from './http.js'
+import { listKeys } from './keys.js'
+import { readState, type StateConfig } from './state.js'
+
+/** Resolves to the JSON body of the response. */
+type Route = (config: StateConfig, query: URLSearchParams) => unknown
+
+const routes: Readonly<Record<string, Route>> = {
+  'GET api/state': (config, query) => readState(config, numberParam(query, 'since', 0)),
+  'GET api/entries': ({ log }, query) =>
+    listEntries(log.reader, numberParam(query, 'from', 1), numberParam(query, 'count', 100)),
+  'GET api/entry': ({ log }, query) => readEntry(log.reader, numberParam(query, 'index')),
+  'GET api/at': async ({ log }, query) => ({ index: await indexAt(log.reader, timeParam(query)) }),
+  'GET api/rows': ({ log }, query) => readRows(log.reader, indexesParam(query)),
+  'GET api/find': ({ log }, query) => searchEntries(log.reader, scanParams(query, 100)),
+  'GET api/export': ({ log }, query) => exportEntries(log.reader, scanParams(query, 10_000)),
+  'GET api/keys': ({ log }, query) => listKeys(log.reader, query.get('prefix') ?? '', query.get('after') ?? ''),
+  'GET api/versions': async ({ log }, query) => {
+    const key = query.get('key') ?? ''
+    return { key, ...(await log.reader.versions(key)) }
+  },
+  'POST api/verify': ({ verification }) => verification.start(),
+  'DELETE api/verify': ({ verification }) => verification.stop(),
+  'POST api/seek': seek,
+}
+
+/** Routes an authorized request. Errors from the log become 409 responses. */
+export async function dispatch(request: HttpRequest, config: StateConfig): Promise<HttpResponse> {
+  const { method, path, query } = request
+  const verb = method === 'HEAD' ? 'GET' : method
+  const route = Object.hasOwn(routes, `${verb} ${path}`) ? routes[`${verb} ${path}`] : undefined
+  if (route === undefined) return serveAsset(request)
+  try {
+    // Verification continues in the background.
+    return jsonResponse((await route(config, query)) ?? {}, path === 'api/verify' ? 202 : 200)
+  } catch (error) {
+    if (error instanceof FilterError) throw new HttpError(400, error.message)
+    if (!(error instanceof WalError) && !(error instanceof TypeError)) throw error
+    return jsonResponse({ code: (error as { code?: string }).code, error: error.message }, 409)
+  }
+}
+
+function serveAsset({ method, path, redirect, header }: HttpRequest): HttpResponse {
+  if (redirect !== undefined) return { ...textResponse(308, redirect), headers: { location: redirect } }
+  const asset = findAsset(path)
+  if (asset === undefined) return textResponse(404, 'Not found.')
+  if (method !== 'GET' && method !== 'HEAD') return textResponse(405, 'Method not allowed.')
+  const headers = { 'content-type': asset.type }
+  // Browsers may not offer Brotli over plain HTTP.
+  if (/\bbr\b/.test(header('accept-encoding') ?? ''))
+    return { status: 200, headers: { ...headers, 'content-encoding': 'br' }, body: asset.brotli }
+  return { status: 200, headers, body: brotliDecompressSync(asset.brotli) }
+}
+
+async function seek({ log, options }: StateConfig, query: URLSearchParams): Promise<void> {
+  if (!options.allowChanges || log.seek === undefined)
+    throw new HttpError(403, 'The inspector is read-only. Restart it with allowChanges (--allow-changes).')
+  const name = query.get('consumer') ?? ''
+  const to = query.get('to')
+  const consumers = await log.consumers()
+  if (!consumers.some(consumer => consumer.name === name)) throw new HttpError(404, `There is no consumer '${name}'.`)
+  await log.seek(name, to === 'start' || to === 'end' ? to : numberParam(query, 'to'))
+}
+
+function scanParams(query: URLSearchParams, defaultLimit: number) {
+  return {
+    from: numberParam(query, 'from', 0),
+    to: numberParam(query, 'to', Infinity),
+    limit: numberParam(query, 'limit', defaultLimit),
+    filter: query.get('filter') ?? '',
+    search: query.get('search') ?? '',
+    key: query.get('key') ?? '',
+  }
+}
+
+function indexesParam(query: URLSearchParams): number[] {
+  const indexes = (query.get('indexes') ?? '').split(',').map(Number)
+  const isAscending = indexes.every((index, i) => Number.isSafeInteger(index) && index > (indexes[i - 1] ?? 0))
+  if (isAscending && indexes.length <= MAX_PAGE_ENTRIES) return indexes
+  throw new HttpError(400, `'indexes' must list 1 to ${MAX_PAGE_ENTRIES} ascending indexes, separated by commas.`)
+}
+
+function numberParam(query: URLSearchParams, name: string, fallback?: number): number {
+  const text = query.get(name)
+  if (text === null && fallback !== undefined) return fallback
+  const value = Number(text)
+  if (text === null || text.trim() === '' || !Number.isSafeInteger(Math.floor(value)) || value < 0)
+    throw new HttpError(400, `'${name}' must be a non-negative number.`)
+  return name === 'since' ? value : Math.floor(value)
+}
+
+function timeParam(query: URLSearchParams): number {
+  const text = query.get('time') ?? ''
+  const value = /^\d+(\.\d+)?$/.test(text) ? Number(text) : Date.parse(text)
+  if (Number.isFinite(value)) return value
+  throw new HttpError(400, "'time' must be an ISO 8601 time such as 2026-03-01T12:00Z, or Unix milliseconds.")
+}

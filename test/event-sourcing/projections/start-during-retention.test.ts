@@ -1,0 +1,34 @@
+import { expect, it } from 'vitest'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { deferred } from '../../../src/util/waiters.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { closeAfterEach, openLog } from '../../helpers/open-log.js'
+import { turns } from '../../helpers/waiting.js'
+import { ModelView } from './model-view.js'
+
+const track = closeAfterEach()
+
+it("starts an empty view after the entries that retention is removing, with from: 'start'", async () => {
+  const [fs, clock] = [new SimulatedFileSystem(), new ManualClock()]
+  const earlier = await openLog(fs)
+  for (let n = 0; n < 4; n++) await Promise.all([earlier.append('e'), earlier.rotate()])
+  await earlier.close()
+
+  const wal = track(await openLog(fs, { retention: { maxSegments: 2 }, clock }))
+  const [syncing, synced] = [deferred<void>(), deferred<void>()]
+  fs.slow = ({ kind, path }) => {
+    if (kind !== 'sync' || !path.includes('manifest')) return undefined
+    syncing.resolve()
+    return synced.promise
+  }
+  await clock.advance(10)
+  await syncing.promise
+
+  // A view that has applied entry 1 could never continue if it had not also reached entry 3.
+  const view = new ModelView()
+  const run = view.start(wal, 'view', { from: 'start' })
+  await turns(100)
+  synced.resolve()
+  await run.caughtUp()
+  expect(view.indexes).toEqual([4])
+})

@@ -1,0 +1,144 @@
+import { setTimeout as sleep } from 'node:timers/promises'
+import { jetstreamManager } from '@nats-io/jetstream'
+import type { NatsConnection } from '@nats-io/transport-node'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { followJetStreamWal, openJetStreamWal } from '../../../src/extensions/jetstream/index.js'
+import { json } from '../../../src/index.js'
+import { assertBuildIsFresh } from '../../helpers/project.js'
+import { IS_SOAK } from '../../helpers/tier.js'
+import { walError } from '../../helpers/waiting.js'
+import { range } from '../../system/contract/fixture.js'
+import { NatsCluster } from './cluster.js'
+import { extractProgram, Program } from './guide-programs.js'
+import { eventually, openWriter, storedData } from './helpers.js'
+import { Load } from './load.js'
+
+const ROUNDS = IS_SOAK ? { leader: 10, all: 3, freeze: 1 } : { leader: 1, all: 0, freeze: 0 }
+// Without a cache, consumers read from the servers and notice an entry that was purged too early.
+const options = {
+  durability: 'disk',
+  requestTimeoutMs: 2000,
+  readCacheBytes: 1,
+  retention: { maxBytes: 50_000 },
+} as const
+
+async function startCluster(isolated: boolean) {
+  const cluster = await NatsCluster.start({ isolated })
+  onTestFinished(() => cluster.remove())
+  return { cluster, connection: await cluster.connect() }
+}
+
+async function findLeader(connection: NatsConnection, stream = 'WAL_log'): Promise<string> {
+  const { streams } = await jetstreamManager(connection, { checkAPI: false })
+  return eventually(async () => (await streams.info(stream).catch(() => undefined))?.cluster?.leader)
+}
+
+it('loses, duplicates and reorders nothing while servers are killed, with retention and truncation active', {
+  timeout: IS_SOAK ? 1_800_000 : 120_000,
+}, async () => {
+  const { cluster, connection } = await startCluster(false)
+  const load = new Load(await openWriter(connection, 'log', options))
+  await load.waitForProgress()
+  for (const _ of range(1, ROUNDS.leader)) {
+    const leader = await findLeader(connection)
+    await cluster.kill(leader)
+    await sleep(3000)
+    cluster.startNode(leader)
+    await load.waitForProgress()
+  }
+  for (const _ of range(1, ROUNDS.all)) {
+    for (const node of cluster.names) await cluster.kill(node)
+    for (const node of cluster.names) cluster.startNode(node)
+    await load.waitForProgress()
+  }
+  for (const _ of range(1, ROUNDS.freeze)) {
+    const leader = await findLeader(connection)
+    cluster.signal(leader, 'SIGSTOP')
+    await sleep(12_000)
+    cluster.signal(leader, 'SIGCONT')
+    await load.waitForProgress()
+  }
+  await load.stop()
+  load.check(await storedData(connection, 'log'))
+  console.log(load.summary)
+})
+
+if (IS_SOAK)
+  describe('a network partition', () => {
+    it('loses, duplicates and reorders nothing, whichever server is isolated', { timeout: 600_000 }, async () => {
+      const { cluster, connection } = await startCluster(true)
+      const load = new Load(await openWriter(connection, 'log', options))
+      await load.waitForProgress()
+      for (const node of [await findLeader(connection), ...cluster.names]) {
+        cluster.networks!.set(node, 'servers', 'down')
+        await sleep(12_000)
+        cluster.networks!.set(node, 'servers', 'up')
+        await load.waitForProgress()
+      }
+      await load.stop()
+      load.check(await storedData(connection, 'log'))
+      console.log(load.summary)
+    })
+
+    it('lets the majority take over and fences the writer in the minority', async () => {
+      const { cluster, connection } = await startCluster(true)
+      await (await openWriter(connection, 'log', options)).close()
+      const isolated = await findLeader(connection)
+      const old = await openWriter(await cluster.connect(isolated), 'log', options)
+      await old.append('before')
+      cluster.networks!.set(isolated, 'servers', 'down')
+      const rejected = walError(old.append('during'), 'WAL_FAILED')
+      const wal = await openWriter(await cluster.connect(cluster.names.find(node => node !== isolated)), 'log', options)
+      await wal.append('new')
+      cluster.networks!.set(isolated, 'servers', 'up')
+      expect(await rejected).toMatchObject({ fenced: true })
+      await wal.append('after')
+      expect(await storedData(connection, 'log')).toEqual(['before', 'new', 'after'])
+    })
+  })
+
+const APPEND_LOOP = `
+for (let n = 0; ; n++) {
+  const data = process.pid + ':' + n
+  console.log(await wal.append(data, { key: 'k' }), data)
+  await new Promise(resolve => setTimeout(resolve, 50))
+}`
+
+// Unlike a killed process, a lost machine sends no FIN or RST. Its links only drop packets.
+if (IS_SOAK)
+  it.each(['the writer', 'its server', 'both'])("continues with the guide's settings after losing %s", async lost => {
+    assertBuildIsFresh()
+    const cluster = await NatsCluster.start({ isolated: true, clients: ['w1', 'w2'] })
+    onTestFinished(() => cluster.remove())
+    const networks = cluster.networks!
+    const setup = await cluster.connect()
+    await (await openJetStreamWal(setup, 'sales', { encoding: json(), durability: 'disk' })).close()
+    // The worst case: both hosts are connected to the stream's leader. They learn of the other servers from it.
+    const leader = await findLeader(setup, 'WAL_sales')
+    await setup.close()
+    const code = extractProgram('Change how you open the log')
+      .replace(/const servers = .*/, `const servers = '127.0.0.1:${4222 + cluster.names.indexOf(leader)}'`)
+      .concat(`wal.consumer('ledger').run(() => {})${APPEND_LOOP}`)
+    const start = (host: string) => new Program(cluster.rewriteAddresses(code), networks.commandPrefix(host))
+    const writer = start('w1')
+    await eventually(() => writer.lines.length > 0)
+    const standby = start('w2')
+    await sleep(3000 + 2000 * Math.random())
+    expect(standby.lines).toEqual([])
+
+    const machines = [...(lost === 'its server' ? [] : ['w1']), ...(lost === 'the writer' ? [] : [leader])]
+    const lostAt = performance.now()
+    for (const name of machines) for (const link of ['clients', 'servers'] as const) networks.set(name, link, 'down')
+    await sleep(1000) // Acknowledgments that were already on their way do not count.
+    const acknowledged = () => [...writer.lines, ...standby.lines]
+    const before = acknowledged().length
+    await eventually(() => acknowledged().length > before)
+    console.log(`Lost ${lost}: next append acknowledged after ${Math.round(performance.now() - lostAt)} ms`)
+
+    await Promise.all([writer.kill(), standby.kill()])
+    const connection = await cluster.connect(cluster.names.find(name => name !== leader))
+    const log = await followJetStreamWal(connection, 'sales', { encoding: json() })
+    const stored = (await log.replay().toArray()).map(({ index, data }) => `${index} ${data}`)
+    await log.close()
+    expect(stored).toEqual(expect.arrayContaining(acknowledged()))
+  })

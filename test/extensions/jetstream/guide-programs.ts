@@ -1,0 +1,45 @@
+import { type ChildProcess, spawn } from 'node:child_process'
+import { readFileSync } from 'node:fs'
+import { onTestFinished } from 'vitest'
+import { fromRoot, projectRoot } from '../../helpers/project.js'
+import { killProcess } from './server.js'
+
+export const page = readFileSync(fromRoot('docs/guides/jetstream.md'), 'utf8')
+
+const reference = readFileSync(fromRoot('docs/reference/jetstream.md'), 'utf8')
+
+/** Extracts the code block that follows a heading of the guide or the reference, as JavaScript. */
+export function extractProgram(heading: string): string {
+  const code = (page + reference).split(`\n## ${heading}\n`)[1]?.match(/```ts no-run\n(.*?)```/s)?.[1]
+  if (code === undefined) throw new Error(`The JetStream pages have no program under '${heading}'`)
+  return code.replaceAll(': string', '')
+}
+
+/** A child process that is killed when the test ends. */
+export class Program {
+  readonly #child: ChildProcess
+  #output = ''
+
+  constructor(code: string, commandPrefix: string[] = []) {
+    const [command, ...args] = [...commandPrefix, process.execPath, '--input-type=module', '--eval', code]
+    // In the project, so that the program finds the package by its name.
+    this.#child = spawn(command!, args, { cwd: projectRoot, stdio: ['ignore', 'pipe', 'inherit'] })
+    this.#child.stdout!.setEncoding('utf8').on('data', (text: string) => {
+      this.#output += text
+    })
+    onTestFinished(() => this.kill())
+  }
+
+  /** The complete lines printed so far. */
+  get lines(): string[] {
+    return this.#output.split('\n').slice(0, -1)
+  }
+
+  get pid(): number {
+    return this.#child.pid!
+  }
+
+  kill(): Promise<void> {
+    return killProcess(this.#child)
+  }
+}

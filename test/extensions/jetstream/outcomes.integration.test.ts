@@ -1,0 +1,83 @@
+import { PermissionViolationError } from '@nats-io/nats-core'
+import { expect, it } from 'vitest'
+import { walError } from '../../helpers/waiting.js'
+import { intercept, jsonResponse, NO_MESSAGE } from './connections.js'
+import { openWriter, storedData, uniqueName } from './helpers.js'
+import { oneServer } from './one-server.js'
+
+const nats = oneServer()
+
+it.each([1, 2, 3])('confirms an unacknowledged append although leader read %i fails', async failing => {
+  const name = uniqueName()
+  let reads = -Infinity
+  const connection = intercept(nats.nc, async (subject, send) => {
+    if (subject.includes('.MSG.GET.') && ++reads === failing) return NO_MESSAGE
+    if (!subject.includes('.log@')) return send()
+    await send()
+    reads = 0
+    throw new Error('timeout')
+  })
+  expect(await (await openWriter(connection, name)).append('a')).toBe(1)
+  expect(reads).toBeGreaterThanOrEqual(failing)
+  expect(await storedData(nats.nc, name)).toEqual(['a'])
+})
+
+it.each(['publish', 'subscription'] as const)(
+  'does not report a stored append as denied when the %s permissions are revoked',
+  async operation => {
+    const name = uniqueName()
+    let writes = 0
+    const connection = intercept(nats.nc, async (subject, send) => {
+      const isWrite = subject.includes('.log@')
+      if (!isWrite && writes === 0) return send()
+      if (isWrite && ++writes === 2 && operation === 'publish') {
+        // The client has given this write's denial to the first one.
+        await storedData(nats.nc, name)
+        throw new Error('timeout')
+      }
+      if (isWrite) await send()
+      throw new PermissionViolationError('Permissions Violation', operation, subject)
+    })
+    const wal = await openWriter(connection, name, { frameMaxBytes: 1 })
+    await Promise.all(['a', 'b'].map(data => walError(wal.append(data), 'WAL_OUTCOME_UNKNOWN')))
+    expect(await storedData(nats.nc, name)).toContain('a')
+  },
+)
+
+it('reports an unknown outcome if a retry is denied while the first attempt can still arrive', async () => {
+  const name = uniqueName()
+  let deliver: (() => Promise<unknown>) | undefined
+  const connection = intercept(nats.nc, async (subject, send) => {
+    if (!subject.includes('.log@')) return send()
+    if (deliver !== undefined) throw new PermissionViolationError('Permissions Violation', 'publish', subject)
+    deliver = send
+    throw new Error('timeout')
+  })
+  await walError((await openWriter(connection, name)).append('a'), 'WAL_OUTCOME_UNKNOWN')
+  await deliver!()
+  expect(await storedData(nats.nc, name)).toEqual(['a'])
+})
+
+it('resends an append that the server dropped because its ingest buffer was full', async () => {
+  const name = uniqueName()
+  let writes = 0
+  const overloaded = jsonResponse({ error: { code: 429, err_code: 10167, description: 'too many requests' } })
+  const connection = intercept(nats.nc, async (subject, send) =>
+    subject.includes('.log@') && ++writes <= 2 ? overloaded : send(),
+  )
+  expect(await (await openWriter(connection, name)).append('a')).toBe(1)
+  expect(await storedData(nats.nc, name)).toEqual(['a'])
+})
+
+it.each([
+  ['a rejection', { error: { code: 400, err_code: 10174, description: 'atomic publish is disabled' } }],
+  ['an acknowledgment', { seq: 2 }],
+])('does not take %s from another stream for the outcome of an append', async (_, response) => {
+  const name = uniqueName()
+  let writes = 0
+  const connection = intercept(nats.nc, async (subject, send) =>
+    subject.includes('.log@') && ++writes === 1 ? jsonResponse({ stream: 'AUDIT', ...response }) : send(),
+  )
+  expect(await (await openWriter(connection, name)).append('a')).toBe(1)
+  expect(await storedData(nats.nc, name)).toEqual(['a'])
+})

@@ -1,0 +1,32 @@
+import { join } from 'node:path'
+import { expect, it } from 'vitest'
+import { snapshotStore } from '../../../src/index.js'
+import { walError } from '../../helpers/waiting.js'
+import { fill } from '../../system/contract/fixture.js'
+import { openFollower, openWriter, uniqueName } from './helpers.js'
+import { oneServer } from './one-server.js'
+
+const nats = oneServer()
+
+it('saves snapshots from a writer and a follower with the default durability', async () => {
+  const name = uniqueName()
+  const store = snapshotStore<string>(join(nats.server.directory, name))
+  const wal = await openWriter(nats.nc, name)
+  await fill(wal, 2)
+  await store.save(wal, 1, 'writer')
+  await store.save(await openFollower(nats.nc, name), 2, 'follower')
+  expect(await store.load(wal)).toMatchObject({ index: 2, state: 'follower' })
+})
+
+it('keeps a snapshot and reports the gap if the head is truncated past its epoch', async () => {
+  const name = uniqueName()
+  const store = snapshotStore<string>(join(nats.server.directory, name))
+  const first = await openWriter(nats.nc, name, { durability: 'disk' })
+  await fill(first, 2)
+  await store.save(first, 2, 'state')
+  const wal = await openWriter(nats.nc, name)
+  await fill(wal, 3)
+  await wal.truncateBefore(5)
+  expect(await store.prune(wal)).toEqual({ deleted: [], retainFrom: 3 })
+  expect(await walError(store.load(wal), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
+})

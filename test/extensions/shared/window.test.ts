@@ -1,0 +1,39 @@
+import { pipeline } from 'node:stream/promises'
+import { describe, expect, it } from 'vitest'
+import { CAN_SHARE } from '../../helpers/platform.js'
+import { turns, until } from '../../helpers/waiting.js'
+import { sharedFixture } from './helpers.js'
+
+describe.runIf(CAN_SHARE)('the streams of one process', () => {
+  it('share a window, in which each has a request that ends with the owner', async () => {
+    const { share, silentOwner } = sharedFixture()
+    const owner = await silentOwner()
+    const wal = await share()
+    const rows = Array(100).fill('x'.repeat(1 << 16))
+    const senders = () => new Set(owner.appends.map(request => request.op === 'append' && request.stream)).size
+
+    const failures: Promise<unknown>[] = []
+    while (failures.length < 20) {
+      failures.push(pipeline(rows, wal.writable()).catch(error => error.code))
+      await until(() => senders() === failures.length)
+    }
+    await turns()
+    // One window has 64 of these rows.
+    expect(owner.appends.length).toBeLessThan(64 * 4.5)
+
+    await owner.crash()
+    expect(new Set(await Promise.all(failures))).toEqual(new Set(['WAL_OUTCOME_UNKNOWN']))
+  })
+
+  it('keep their order through a handover with a full window', async () => {
+    const { share, silentOwner } = sharedFixture()
+    const owner = await silentOwner()
+    const wal = await share()
+    const rows = Array.from({ length: 1500 }, (_, i) => i)
+    const piped = ['a', 'b', 'c'].map(key => pipeline(rows, wal.writable({ key })))
+    await until(() => owner.appends.length >= 2048)
+    await Promise.all([owner.handOver(), ...piped])
+    for (const key of ['a', 'b', 'c'])
+      expect((await wal.replay({ key }).toArray()).map(({ data }) => data)).toEqual(rows)
+  })
+})

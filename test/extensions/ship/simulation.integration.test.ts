@@ -1,0 +1,32 @@
+import { afterEach, describe, expect, it, vi } from 'vitest'
+import { Archive } from '../../../src/extensions/ship/archive.js'
+import { Simulation } from './simulation.js'
+
+const seed = Number(process.env['SEED'] ?? 1)
+
+describe('a simulated year', { timeout: 600_000 }, () => {
+  afterEach(() => void vi.restoreAllMocks())
+
+  it('restores every shipped and retained state exactly', async () => {
+    const simulation = new Simulation(seed)
+    await simulation.run(365)
+    console.log(`seed ${seed}`, simulation.counts)
+    for (const [event, count] of Object.entries(simulation.counts)) expect(count, event).toBeGreaterThan(2)
+  })
+
+  it('fails if claims are deleted like other objects (negative control)', async () => {
+    vi.spyOn(Archive.prototype, 'delete').mockImplementation(async function (this: Archive, objects) {
+      for (const { name } of [...this.obsolete, ...objects]) await this.client.delete(name)
+    })
+    await expect(new Simulation(seed).run(365)).rejects.toThrow(/^replaced writer/)
+  })
+
+  it('fails if pruning ignores which objects the retained points need (negative control)', async () => {
+    const { pointAt } = Archive.prototype
+    vi.spyOn(Archive.prototype, 'pointAt').mockImplementation(async function (this: Archive, time) {
+      const point = await pointAt.call(this, time)
+      return point && this.name === 'unreliable' ? { ...point, base: point.sequence } : point
+    })
+    await expect(new Simulation(seed).run(365)).rejects.toThrow(/^retained state/)
+  })
+})

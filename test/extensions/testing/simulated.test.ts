@@ -1,0 +1,13 @@
+import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
+import { fileSystemConformance } from '../../file-system/conformance.js'
+
+fileSystemConformance('SimulatedFileSystem', { direct: true }, async () => {
+  const fs = new SimulatedFileSystem()
+  await fs.createDirectory('/work')
+  return {
+    fs,
+    directory: '/work',
+    placeOther: async path => fs.placeOther(path),
+    tearDown: async () => {},
+  }
+})
