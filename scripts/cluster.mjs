@@ -103,8 +103,9 @@ const readTotals = () => retry('read the totals', async () => JSON.parse(await r
 const sum = totals => totals.reduce((all, [, sold]) => all + sold, 0)
 
 /** Each attempt sends the whole body. Resolves with the host that has acknowledged it. */
-function upload(id, createBody) {
-  return retry(`upload ${id}`, async () => {
+function upload(name, createBody) {
+  const id = `${Date.now()}-${name}`
+  return retry(`upload ${name}`, async () => {
     const writer = await findWriter()
     await request(writer, `/uploads/${id}`, { method: 'PUT', body: createBody(), duplex: 'half' })
     return writer

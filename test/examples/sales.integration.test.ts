@@ -1,0 +1,64 @@
+// The upload ids of 'three-hosts/sales.ts'. cluster.integration.test.ts covers its failover.
+import { fork } from 'node:child_process'
+import { once } from 'node:events'
+import { beforeAll, expect, it, onTestFinished } from 'vitest'
+import { openJetStreamWal } from '../../src/extensions/jetstream/index.js'
+import { json } from '../../src/index.js'
+import { eventually, startServer } from '../extensions/jetstream/helpers.js'
+import { freePort, killProcess } from '../extensions/jetstream/server.js'
+import { CAN_STRIP_TYPES } from '../helpers/platform.js'
+import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { range } from '../system/contract/fixture.js'
+import { workingDirectory } from './harness.js'
+
+const MINUTE = 60_000
+const MOVABLE_CLOCK = `data:text/javascript,const { now } = Date;
+  process.on('message', ms => { Date.now = () => now() + ms; process.send('moved') })`
+
+beforeAll(assertBuildIsFresh)
+
+it.runIf(CAN_STRIP_TYPES)('forgets an upload id only after its retries are refused, and keeps fixed ids', async () => {
+  const { server, nc: connection } = await startServer()
+  const imported = await openJetStreamWal(connection, 'sales', { encoding: json() })
+  await imported.append({ item: 'milk' }, { producer: { id: '1000000000000-import', sequence: 1 } })
+  await imported.close()
+
+  const port = await freePort()
+  const child = fork(fromRoot('examples/three-hosts/sales.ts'), [String(port), `127.0.0.1:${server.port}`], {
+    cwd: workingDirectory(),
+    execArgv: ['--no-warnings', '--import', MOVABLE_CLOCK],
+  })
+  onTestFinished(() => killProcess(child))
+  const send = (path: string, init?: RequestInit) => fetch(`http://127.0.0.1:${port}${path}`, init)
+  const upload = async (id: string, body = '{"item":"tea"}\n') =>
+    (await send(`/uploads/${id}`, { method: 'PUT', body })).status
+  async function moveClock(minutes: number): Promise<number> {
+    child.send(minutes * MINUTE)
+    await once(child, 'message')
+    return Date.now() + minutes * MINUTE
+  }
+  await eventually(() => send('/health').catch(() => false))
+
+  const start = Date.now()
+  expect(await upload('no-time')).toBe(400)
+  expect(await upload(`${start + 90 * MINUTE}-future`)).toBe(410)
+  for (const item of [{}, 'x'.repeat(201)])
+    expect(await upload(`${start}-bad`, `${JSON.stringify({ item })}\n`)).toBe(400)
+  for (const round of range(1, 31))
+    expect(new Set(await Promise.all(range(1, 33).map(n => upload(`${start}-${round}-${n}`))))).toEqual(new Set([200]))
+
+  const retryAndNew = async (now: number) => [await upload(`${start}-1-1`), await upload(`${now}-new`)]
+  expect(await retryAndNew(await moveClock(30))).toEqual([200, 429])
+  expect(await retryAndNew(await moveClock(90))).toEqual([410, 429])
+  const later = await moveClock(150)
+  expect(await retryAndNew(later)).toEqual([410, 200])
+  expect(Object(await (await send('/totals')).json()).rxjs).toEqual([
+    ['milk', 1],
+    ['tea', 1024],
+  ])
+
+  await killProcess(child)
+  const wal = await openJetStreamWal(connection, 'sales', { encoding: json(), takeOver: true })
+  expect((await wal.producers()).map(({ id }) => id)).toEqual(['1000000000000-import', `upload/${later}-new`])
+  await wal.close()
+})
