@@ -55,25 +55,47 @@ describe('archive ownership', () => {
     const { names } = store
     await expect(shipEach(wal, shipper, 1)).rejects.toMatchObject(FENCED)
     expect(health(wal).ok).toBe(false)
-    for (const takeOver of [false, true]) await expect(fixture.ship(wal, { takeOver })).rejects.toMatchObject(FENCED)
+    for (const options of [{}, { takeOver: true }, { takeOver: true, rollback: true }])
+      await expect(fixture.ship(wal, options)).rejects.toMatchObject(FENCED)
     expect(store.names).toEqual(names)
     await expectSameLog(await fixture.restored(), current)
   })
 
-  it.each([0, 2])('lets a former owner take over as any copy, after %i entries of its successor', async count => {
+  it('lets a replaced owner take the archive back if that discards nothing, but never with rollback', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await shipEach(wal, shipper, 3)
+    for (let round = 0; round < 2; round++) {
+      const successor = await fixture.promoted()
+      const next = await fixture.ship(successor)
+      await expect(shipEach(wal, shipper, 1)).rejects.toMatchObject(FENCED)
+      for (const options of [{}, { takeOver: true, rollback: true }])
+        await expect(fixture.ship(wal, options)).rejects.toThrow(/was replaced.*--take-over/)
+      await next.flush()
+
+      await shipEach(wal, await fixture.ship(wal, { takeOver: true }), 1)
+      await expect(shipEach(successor, next, 1)).rejects.toMatchObject(FENCED)
+      await expectSameLog(await fixture.restored(), wal)
+    }
+  })
+
+  it('does not advise rollback to a replaced owner that lacks entries', async () => {
     const { fixture, wal, shipper } = await shippedLog()
     await shipEach(wal, shipper, 3)
     const successor = await fixture.promoted()
-    const next = await fixture.ship(successor)
-    await shipEach(successor, next, count)
-    await expect(shipEach(wal, shipper, 1)).rejects.toMatchObject(FENCED)
-    await expect(fixture.ship(wal)).rejects.toThrow(/It has replaced this log.*--take-over/)
+    await shipEach(successor, await fixture.ship(successor), 2)
+    const refusal = { ...FENCED, firstIndex: 4, lastIndex: 5, message: expect.not.stringContaining('--rollback') }
+    await expect(fixture.ship(wal, { takeOver: true })).rejects.toMatchObject(refusal)
+    await expectSameLog(await fixture.restored(), successor)
+  })
 
-    if (count > 0)
-      await expect(fixture.ship(wal, { takeOver: true })).rejects.toMatchObject({ firstIndex: 4, lastIndex: 5 })
-    await shipEach(wal, await fixture.ship(wal, { takeOver: true, rollback: count > 0 }), 1)
-    await expect(shipEach(successor, next, 1)).rejects.toMatchObject(FENCED)
-    await expectSameLog(await fixture.restored(), wal)
+  it('does not upload the sealed segments of a promoted log again', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await fill(wal, 1, 100_000)
+    await wal.rotate()
+    await shipEach(wal, shipper, 1)
+    const promoted = await fixture.promoted()
+    for (let start = 0; start < 2; start++)
+      expect((await fixture.ship(promoted)).stats().segmentBytes).toBeLessThan(100_000)
   })
 
   it.each(['before', 'after'] as const)(
@@ -125,14 +147,14 @@ describe('archive ownership', () => {
     await expectSameLog(await fixture.restored(), copy)
   })
 
-  it('keeps the replaced history restorable by time, and reuses sealed segments', async () => {
+  it('keeps the replaced history restorable by time', async () => {
     const { fixture, wal, shipper } = await shippedLog()
-    await fill(wal, 1, 100_000)
+    await fill(wal, 1)
     for (let i = 0; i < 3; i++) await wal.rotate().then(() => shipEach(wal, shipper, 3))
     const at = await fixture.timestamp()
     const copy = await fixture.restored({ index: 3 })
     await fill(copy, 20)
-    expect((await fixture.ship(copy, { takeOver: true, rollback: true })).stats().segmentBytes).toBeLessThan(100_000)
+    await fixture.ship(copy, { takeOver: true, rollback: true })
     await expectSameLog(await fixture.restored(), copy)
     expect(await readAll(await fixture.restored({ at }))).toEqual(await readAll(wal))
   })

@@ -93,7 +93,7 @@ describe('a promotion', () => {
       const promoted = await fixture.open({ directory: '/promoted' }, image)
       expect(promoted.lastIndex).toBe(isFenced ? 3 : 2)
       await shipEach(promoted, await fixture.ship(promoted, {}, archive), 1)
-      await expect(fixture.ship(wal, { takeOver: true }, archive)).rejects.toMatchObject(FENCED)
+      await expect(fixture.ship(wal, { takeOver: true, rollback: true }, archive)).rejects.toMatchObject(FENCED)
       await expectSameLog(await fixture.restored({}, archive), promoted)
     }
     expect(rerunsAfterFence).toBeGreaterThan(2)

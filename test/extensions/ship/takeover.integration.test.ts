@@ -181,7 +181,9 @@ describe('past starts', () => {
     for (let i = 0; i < 20; i++) {
       await (await fixture.ship(await fixture.restored(), { takeOver: true })).close()
       const connection = fixture.connect()
-      await expect(fixture.ship(wal, {}, connection)).rejects.toThrow('Another copy of this log owns')
+      await expect(fixture.ship(wal, { takeOver: true, rollback: true }, connection)).rejects.toThrow(
+        /was replaced.*Stop writing to this log/,
+      )
       expect(connection.counts.get).toBeLessThan(6)
     }
   })
