@@ -3,6 +3,7 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import { expect, it } from 'vitest'
 import type { WalError } from '../../../src/core/errors.js'
 import type { Wal } from '../../../src/core/types/log.js'
+import { mayBeOfEpoch, startEpoch } from '../../../src/extensions/jetstream/control.js'
 import { existingSubjects } from '../../../src/extensions/jetstream/settings.js'
 import { rejection, walError } from '../../helpers/waiting.js'
 import { range } from '../../system/contract/fixture.js'
@@ -12,7 +13,7 @@ import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 
-it('fences the previous writer, unless takeOver is false', async () => {
+it('fences the previous writer only with takeOver: true', async () => {
   const name = uniqueName()
   const first = await openWriter(nats.nc, name)
   await first.append('a')
@@ -88,6 +89,35 @@ it.each(['a claim', 'a stray message'])('fences an append whose place was taken 
   gate.open()
   expect(await error).toMatchObject({ code: 'WAL_FAILED', fenced: true })
   expect(await storedData(nats.nc, name)).toEqual(['a'])
+})
+
+it('fences an append whose place was purged without a record, as on a full stream', async () => {
+  const name = uniqueName()
+  const gate = new Gate()
+  const delayed = intercept(nats.nc, (subject, send) => (subject.includes('.log@') ? gate.pass().then(send) : send()))
+  const old = await openWriter(delayed, name, { timeoutMs: 10_000 })
+  await old.append('a')
+  gate.isClosed = true
+  const error = rejection(old.append('late'))
+  await eventually(() => gate.waiting)
+
+  await (await openWriter(nats.nc, name)).close()
+  const { streams } = await jetstreamManager(nats.nc)
+  const { config } = await streams.info(`WAL_${name}`)
+  await streams.purge(config.name, { filter: existingSubjects(name, config).control, keep: 1 })
+
+  gate.open()
+  expect(await error).toMatchObject({ code: 'WAL_FAILED', fenced: true })
+  expect(await storedData(nats.nc, name)).toEqual(['a'])
+})
+
+it('does not assign a stored entry to a successor after its epoch was merged', () => {
+  const own = startEpoch(startEpoch([], 1), 2)
+  const { id } = own.at(-1)!
+  let epochs = startEpoch(own, 3)
+  expect([2, 3].map(index => mayBeOfEpoch({ epochs }, index, id))).toEqual([true, false])
+  for (const startIndex of range(4, 1100)) epochs = startEpoch(epochs, startIndex)
+  expect(mayBeOfEpoch({ epochs }, 2, id)).toBe(true)
 })
 
 it('takes over from a busy writer over a slow connection', async () => {
