@@ -8,7 +8,7 @@ import { fakeLogger } from '../../helpers/fake-logger.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { openLog } from '../../helpers/open-log.js'
 import { until, walError } from '../../helpers/waiting.js'
-import { withoutAnnouncements } from './connections.js'
+import { Gate, intercept, withoutAnnouncements } from './connections.js'
 import { eventually, openFollower, openWriter, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
@@ -61,6 +61,44 @@ it('keeps a view on a follower through a takeover, and catches up without an ann
   await follower.catchUp()
   await eventually(() => count() === 2)
   await Promise.all([follower.close(), running])
+})
+
+it("fails a follower's view that needs entries which retention has deleted", async () => {
+  const name = uniqueName()
+  const wal = await openWriter(nats.nc, name, { retention: { maxBytes: 1000 } })
+  const follower = await openFollower(withoutAnnouncements(nats.nc), name, { pollIntervalMs: 600_000 })
+  const behind = host()
+  const model = behind.view(follower)
+  const running = walError(model.run(), 'WAL_TRUNCATED')
+  await wal.append('a').then(model.catchUp)
+
+  for (let i = 0; i < 3; i++) await wal.append('x'.repeat(2000))
+  await eventually(() => wal.firstIndex > 2)
+  const errors = [await walError(model.catchUp(), 'WAL_TRUNCATED'), await running]
+  expect([behind.count(), health(follower).ok]).toEqual([1, false])
+
+  const empty = host().view(await openFollower(nats.nc, name))
+  errors.push(await walError(empty.run(), 'WAL_TRUNCATED'), await walError(empty.catchUp(), 'WAL_TRUNCATED'))
+  for (const { message } of errors) expect(message).toContain('#on-jetstream')
+})
+
+it('does not report a follower as caught up while it closes', async () => {
+  const name = uniqueName()
+  const wal = await openWriter(nats.nc, name)
+  const gate = new Gate()
+  const connection = intercept(withoutAnnouncements(nats.nc), (subject, send) =>
+    subject.startsWith('$KV.') ? gate.pass().then(send) : send(),
+  )
+  const follower = await openFollower(connection, name, { pollIntervalMs: 600_000 })
+  await wal.append('a').then(() => follower.catchUp())
+  gate.isClosed = true
+  const stored = follower.consumer('slow').checkpoint(1)
+  await eventually(() => gate.waiting)
+
+  await wal.append('b')
+  const [catchingUp, closing] = [follower.catchUp(), follower.close()]
+  await walError(catchingUp, 'WAL_CLOSED').finally(() => gate.open())
+  await Promise.all([stored, closing])
 })
 
 it.each(['closed', 'fenced'])(
