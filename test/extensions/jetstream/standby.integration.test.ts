@@ -1,10 +1,11 @@
-import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
-import type { Msg, NatsConnection } from '@nats-io/nats-core'
+import { type Msg, type NatsConnection, TimeoutError } from '@nats-io/nats-core'
 import { expect, it, onTestFinished } from 'vitest'
 import type { Wal } from '../../../src/core/types/log.js'
-import type { JetStreamWalOptions } from '../../../src/extensions/jetstream/index.js'
+import { type JetStreamWalOptions, openJetStreamWal } from '../../../src/extensions/jetstream/index.js'
 import { existingSubjects } from '../../../src/extensions/jetstream/settings.js'
+import { text } from '../../../src/index.js'
+import { fakeLogger } from '../../helpers/fake-logger.js'
 import { rejection, walError } from '../../helpers/waiting.js'
 import { range } from '../../system/contract/fixture.js'
 import { Gate, intercept } from './connections.js'
@@ -36,6 +37,37 @@ function startStandby(name: string, options: Partial<JetStreamWalOptions> = {}, 
   )
   return standby
 }
+
+it.each([
+  ['warn', {}],
+  ['info', { lockTimeoutMs: Infinity }],
+])('waits for a live writer, and names each one once at the level %s with %o', async (level, options) => {
+  const name = uniqueName()
+  const first = await openWriter(nats.nc, name)
+  const { logger, lines } = fakeLogger()
+  let checks = 0
+  const connection = intercept(nats.nc, (subject, send) =>
+    send().finally(() => subject.includes('.writer') && checks++),
+  )
+  const opening = openJetStreamWal(connection, name, { encoding: text(), logger, ...options })
+  await eventually(() => checks > 3)
+  const line = { level, log: `jetstream/${name}`, writer: expect.stringContaining(`process ${process.pid} on `) }
+  expect([lines, await first.append('a')]).toMatchObject([[line], 1])
+
+  const second = await openWriter(nats.nc, name)
+  await eventually(() => lines.length > 1)
+  expect(lines).toMatchObject([line, line])
+  await second.close()
+  await (await opening).close()
+})
+
+it('fails after timeoutMs if its claim is always dropped, although it would wait for a writer for ever', async () => {
+  const connection = intercept(nats.nc, (subject, send) =>
+    subject.includes('.ctl') ? Promise.reject(new TimeoutError()) : send(),
+  )
+  const options = { timeoutMs: 3000, logger: fakeLogger().logger }
+  await walError(openJetStreamWal(connection, uniqueName(), options), 'WAL_IO')
+})
 
 it('loads the key index before it fences the writer', async () => {
   const name = uniqueName()
@@ -141,10 +173,11 @@ it('outlasts an outage that is longer than timeoutMs', async () => {
   const old = await openWriter(nats.nc, name)
   let isDown = false
   const connection = intercept(nats.nc, (_, send) => (isDown ? Promise.reject(new Error('timeout')) : send()))
-  const standby = startStandby(name, { timeoutMs: 3000 }, connection)
-  await standby.checked(2)
+  const { logger, lines } = fakeLogger()
+  const standby = startStandby(name, { timeoutMs: 3000, logger }, connection)
+  await standby.checked(3)
   isDown = true
-  await sleep(4000)
+  await eventually(() => lines.some(({ message }) => message === 'standby cannot reach the log, will retry'))
   isDown = false
   await old.close()
   await standby.opening
