@@ -10,5 +10,5 @@ const destination = wal.writable({ input: 'lines', onInvalid: error => console.e
 pino(destination).info('stored before the process exits')
 
 await finished(destination.end())
-console.log(wal.lastIndex) // 1
+console.log(wal.lastIndex) // 1 (first run)
 await wal.close()

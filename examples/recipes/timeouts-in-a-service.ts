@@ -41,5 +41,5 @@ const service = await shareWal('shared-reservations', {
 // Usage
 const index = await service.append({ type: 'Reserved', expiresAt: Date.now() + 50 }, { key: 'seat-12A' })
 await service.waitForProcessed('timeouts', index)
-console.log(await service.version('seat-12A')) // 2
+console.log(await service.version('seat-12A')) // 2 (first run)
 await service.close()

@@ -32,5 +32,5 @@ const wal = await openWal('upcast-deposits', { encoding: json({ upcast }) })
 const balances = aggregates(wal, { initial: () => 0, evolve: (balance, { cents }) => balance + cents })
 await balances.update('account-1', () => [depositedInFirstRelease(100)])
 await balances.update('account-1', () => [depositedInSecondRelease(50)])
-console.log((await balances.load('account-1')).state) // 1400
+console.log((await balances.load('account-1')).state) // 1400 (first run)
 await wal.close()

@@ -1,8 +1,8 @@
-import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { CAN_SHARE, HAS_SQLITE } from '../helpers/platform.js'
-import { missingLines, warningsIn } from '../helpers/printed.js'
+import { falseComments, tagCalls, warningsIn } from '../helpers/printed.js'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot, projectRoot, tsc } from '../helpers/project.js'
 import { type Snippet, snippetsOf } from '../helpers/snippets.js'
@@ -16,6 +16,9 @@ const INTENDED_WARNINGS: Record<string, RegExp> = {
   'docs/guides/testing.md': /^(no space left|disk space available)/,
   'docs/guides/webhooks.md': /^entry (skipped|dead-lettered)/,
 }
+
+/** Tells the reader, and this suite, that a sample cannot be repeated. */
+const RUNS_ONCE = '// This sample runs only once in a directory.'
 
 /** Returns the samples of a page, or a whole TypeScript file as one sample. */
 export function samplesIn(path: string): Snippet[] {
@@ -31,7 +34,7 @@ function compileAll(folder: string, snippets: Snippet[]): Promise<{ ended: unkno
   rmSync(fromRoot(folder), { recursive: true, force: true })
   for (const snippet of snippets) {
     mkdirSync(dirname(fileOf(folder, snippet, 'ts')), { recursive: true })
-    writeFileSync(fileOf(folder, snippet, 'ts'), snippet.code)
+    writeFileSync(fileOf(folder, snippet, 'ts'), tagCalls(snippet.code))
   }
 
   const compilerOptions = { noEmit: false, noUnusedLocals: false, noUnusedParameters: false }
@@ -44,8 +47,8 @@ function compileAll(folder: string, snippets: Snippet[]): Promise<{ ended: unkno
   return runNode(tsc('-p', fromRoot(folder, 'tsconfig.json')), { cwd: projectRoot, timeoutMs: 100_000 })
 }
 
-/** Compiles the samples into `folder`, which is in `build`, and runs each `runs` times in one working directory. */
-export function sampleSuite(folder: string, snippets: Snippet[], runs: number): void {
+/** Compiles the samples into `folder`, which is in `build`, and runs each. One that has stored something runs again. */
+export function sampleSuite(folder: string, snippets: Snippet[]): void {
   beforeAll(assertBuildIsFresh)
 
   // The following tests run the compiled output.
@@ -62,12 +65,17 @@ export function sampleSuite(folder: string, snippets: Snippet[], runs: number): 
     onTestFinished(() => void vi.unstubAllEnvs())
     const cwd = tempDirectory('sample')
     onTestFinished(() => rmSync(cwd, { recursive: true }))
-    for (let run = 0; run < runs; run++) {
+    for (const isFirstRun of [true, false]) {
+      if (!isFirstRun && (readdirSync(cwd).length === 0 || snippet.code.includes(RUNS_ONCE))) break
+      const run = `${isFirstRun ? 'first' : 'second'} run`
       const { ended, output } = await runNode([fileOf(folder, snippet, 'js')], { cwd, timeoutMs: 100_000 })
-      expect(ended, output).toBe(0)
-      expect(missingLines(snippet.code, output), output).toEqual([])
+      expect(ended, `${run}: ${output}`).toBe(0)
+      expect(falseComments(snippet.code, output, { isFirstRun }).join('\n'), run).toBe('')
       const intended = INTENDED_WARNINGS[snippet.name.split(':')[0]!]
-      expect(warningsIn(output).filter(line => !intended?.test(line))).toEqual([])
+      expect(
+        warningsIn(output).filter(line => !intended?.test(line)),
+        run,
+      ).toEqual([])
     }
   })
 }

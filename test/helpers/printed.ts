@@ -1,11 +1,33 @@
-/**
- * Returns the expected lines that a sample did not print. A comment after `console.log` states the expected output:
- * commas separate the lines of a loop, `...` matches anything, and an explanation may follow a colon.
- */
+/** A call of `console.log` with a comment, which states what it prints. */
+const COMMENTED_CALL = /console\.log\((.*\) \/\/ (.+))$/
+
+/** Returns the comments whose output does not occur anywhere in a program's. See falseComments() for their form. */
 export function missingLines(code: string, output: string): string[] {
   const lines = `, ${output.trimEnd().split('\n').join(', ')}, `
-  const promised = Array.from(code.matchAll(/console\.log\(.*\) \/\/ (.+)$/gm), ([, comment]) => comment!)
-  return promised.filter(comment => !readings(comment).some(text => patternOf(text).test(lines)))
+  const promised = code.split('\n').flatMap(line => COMMENTED_CALL.exec(line)?.[2] ?? [])
+  return promised.filter(comment => !readings(comment).some(text => new RegExp(`, ${patternOf(text)}, `).test(lines)))
+}
+
+/** Makes each commented call print its line number too, for falseComments(). No line moves. */
+export function tagCalls(code: string): string {
+  const tag = (line: string, i: number) => line.replace(COMMENTED_CALL, (_, rest) => `console.log('@${i + 1}', ${rest}`)
+  return code.split('\n').map(tag).join('\n')
+}
+
+/**
+ * Returns the comments that differ from what their call printed, in a run of `tagCalls(code)`. A comment states all that
+ * its call prints: commas separate the lines of a loop, `...` matches anything, and an explanation may follow a colon.
+ * One that ends in `(first run)` is not checked in later runs.
+ */
+export function falseComments(code: string, output: string, { isFirstRun }: { isFirstRun: boolean }): string[] {
+  return code.split('\n').flatMap((line, i) => {
+    const comment = COMMENTED_CALL.exec(line)?.[2]
+    const claim = comment?.replace(/ \(first run\)$/, '')
+    if (claim === undefined || (claim !== comment && !isFirstRun)) return []
+    const printed = output.match(new RegExp(`(?<=^@${i + 1} ).*`, 'gm'))?.join(', ') ?? ''
+    const isTrue = readings(claim).some(text => new RegExp(`^${patternOf(text)}$`).test(printed))
+    return isTrue ? [] : [`line ${i + 1} says "${claim}", but printed "${printed}"`]
+  })
 }
 
 /** Returns the comment and each prefix that ends at a colon, since the output may contain colons too. */
@@ -14,9 +36,9 @@ function readings(comment: string): string[] {
   return [comment, ...colons]
 }
 
-function patternOf(text: string): RegExp {
+function patternOf(text: string): string {
   const literal = text.split('...').map(part => part.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&'))
-  return new RegExp(`, ${literal.join('.*')}, `)
+  return literal.join('.*')
 }
 
 /**
