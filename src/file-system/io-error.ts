@@ -44,6 +44,7 @@ function permissionModelError(action: string, path: string, error: Error & { per
 const ADVICE: Record<string, string> = {
   EACCES: 'Check its owner and mode.',
   EPERM: 'Check its owner and mode.',
+  EIO: 'Check the volume with dmesg. If it works and the error persists, run "walrus-wal verify" to look for a bad block.',
   EROFS: 'The file system is read-only. Mount it read-write, or read the log with followWal.',
   ENOTDIR: 'A log is a directory. Pass the path of an existing or new directory.',
   EMFILE: 'The process has too many open files. Raise the limit (ulimit -n).',

@@ -1,0 +1,57 @@
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { describe, expect, it } from 'vitest'
+import { directoryStore, shipWal } from '../../src/extensions/ship/index.js'
+import { openWal, text } from '../../src/index.js'
+import { useWorkingDirectory, walrus } from './in-process.js'
+
+useWorkingDirectory()
+
+const zero = (path: string, from: number, to: number) => writeFileSync(path, readFileSync(path).fill(0, from, to))
+
+/** A shipped log of one batch from a producer, and one more entry. Returns a function that damages the batch's end. */
+async function createLog(): Promise<() => void> {
+  mkdirSync('archive')
+  const wal = await openWal('log', { encoding: text() })
+  await wal.appendBatch(['first', 'second'], { producer: { id: 'import', sequence: 1 } })
+  await wal.append('third')
+  await wal.consumer('mailer').checkpoint(1)
+  await (await shipWal(wal, directoryStore('archive'))).close()
+  const { path } = wal.segments()[0]!
+  await wal.close()
+  const at = readFileSync(path).indexOf('second')
+  return () => zero(path, at, at + 1)
+}
+
+describe('the advice for a damaged log', () => {
+  it('names the archive before a repair', async () => {
+    const damage = await createLog()
+    damage()
+    const archiveFirst = /ship --once.*restore --promote.*walrus-wal repair/
+    expect((await walrus('verify log')).out).toMatch(archiveFirst)
+    expect((await walrus('cat log')).err).toMatch(archiveFirst)
+    expect((await walrus('repair log --dry-run')).out).toMatch(/ship --once.*cannot ship to that archive/)
+  })
+
+  it("warns of duplicates if a producer's only batch has lost its end", async () => {
+    const damage = await createLog()
+    damage()
+    const [salvage] = (await walrus('repair log --dry-run')).out.split('truncate-at-damage keeps')
+    expect(salvage).toContain('can store kept entries a second time')
+  })
+
+  it('is a seek for a bad checkpoint, which mends it', async () => {
+    await createLog()
+    zero('log/consumers/mailer', 0, 8192)
+    expect((await walrus('verify log')).out).toMatch(/needs no repair.*consumers seek/)
+    expect(await walrus('consumers seek log mailer 2')).toMatchObject({ status: 0 })
+    expect(await walrus('verify log')).toMatchObject({ status: 0 })
+  })
+
+  it('is a restart for one bad slot of the manifest, which mends it', async () => {
+    await createLog()
+    zero('log/manifest', 0, 4096)
+    expect((await walrus('verify log')).out).toMatch(/needs no repair.*Restart/)
+    await (await openWal('log', { encoding: text() })).close()
+    expect(await walrus('verify log')).toMatchObject({ status: 0 })
+  })
+})

@@ -1,0 +1,146 @@
+import { cpSync, mkdirSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
+import { beforeEach, describe, expect, it, onTestFinished } from 'vitest'
+import { directoryStore, shipWal } from '../../../src/extensions/ship/index.js'
+import { openWal, text, type WalOptions } from '../../../src/index.js'
+import { fileContents, useWorkingDirectory, walrus } from '../../cli/in-process.js'
+import { BLOCK, badSector, failReads } from '../../helpers/bad-sector.js'
+
+useWorkingDirectory()
+beforeEach(() => mkdirSync('archive'))
+
+const entry = (index: number) => `<${index}>`.padEnd(500, '.')
+const entries = (count: number) => Array.from({ length: count }, (_, i) => entry(i + 1))
+const segment = (slot: number) =>
+  `log/${readdirSync('log')
+    .filter(name => name.endsWith('.wal'))
+    .sort()
+    .at(slot)}`
+const offsetOf = (slot: number, index: number) => readFileSync(segment(slot)).indexOf(`<${index}>`)
+const edit = (path: string, change: (bytes: Buffer) => Buffer) => writeFileSync(path, change(readFileSync(path)))
+const zeroHeader = (slot: number) => edit(segment(slot), bytes => bytes.fill(0, 0, BLOCK))
+const spoil = (slot: number, index: number) => {
+  const at = offsetOf(slot, index)
+  edit(segment(slot), bytes => bytes.fill('?', at, at + 1))
+}
+const unreadable = (path: string, offset: number) => onTestFinished(badSector(path, offset))
+
+/** Appends up to `lastIndex`. Segments start at 1, 41 and 81. */
+async function appendUpTo(lastIndex: number, { ship = false, ...options }: WalOptions & { ship?: boolean } = {}) {
+  const wal = await openWal('log', { ...options, encoding: text() })
+  while (wal.lastIndex < lastIndex) if ((await wal.append(entry(wal.lastIndex + 1))) % 40 === 0) await wal.rotate()
+  if (ship) await (await shipWal(wal, directoryStore('archive'))).close()
+  await wal.close()
+}
+
+async function restored(): Promise<string[]> {
+  expect(await walrus('restore archive restored --promote')).toMatchObject({ status: 0 })
+  const wal = await openWal('restored', { encoding: text() })
+  return (
+    await wal
+      .replay()
+      .toArray()
+      .finally(() => wal.close())
+  ).map(({ data }) => data)
+}
+
+describe('ship --once of a damaged log', () => {
+  it.each<[string, () => unknown]>([
+    ['a missing segment', () => rmSync(segment(1))],
+    ['no sealed segment', () => [segment(0), segment(1)].map(path => rmSync(path))],
+    ['a zeroed header', () => zeroHeader(1)],
+    ['a zeroed header in the newest segment', () => zeroHeader(-1)],
+    ['a segment that is cut short', () => truncateSync(segment(0), 5000)],
+    ['a damaged last shipped commit', () => spoil(-1, 100)],
+    ['EIO in a header', () => unreadable(segment(1), 0)],
+    ['EIO in the header of the newest segment', () => unreadable(segment(-1), 0)],
+    ['EIO in a shipped block', () => unreadable(segment(-1), BLOCK)],
+    ['EIO in a slot of the manifest', () => unreadable('log/manifest', 0)],
+    ['EIO in the watermark', () => unreadable('log/watermark', BLOCK)],
+  ])('ships the rest past %s, and changes no file of the log', async (_, damage) => {
+    await appendUpTo(100, { ship: true })
+    await appendUpTo(115)
+    damage()
+    const log = () => fileContents().filter(([path]) => path.startsWith('log'))
+    const before = log()
+
+    const { status, err } = await walrus('ship log archive --once')
+    expect(status, err).toBe(0)
+    expect(err).not.toContain('take-over')
+    expect(log()).toEqual(before)
+    expect(await restored()).toEqual(entries(115))
+  })
+
+  it('ships the rest of a compressed segment whose first block is damaged', async () => {
+    await appendUpTo(75, { ship: true })
+    await appendUpTo(90)
+    await walrus('compact log --compress')
+    expect(readFileSync(segment(0)).readUInt16BE()).toBe(0x1f8b)
+    edit(segment(1), bytes => bytes.fill(0, 0, 100))
+    expect(await walrus('ship log archive --once')).toMatchObject({ status: 0 })
+    expect(await restored()).toEqual(entries(90))
+  })
+
+  it.each<[string, () => unknown, RegExp]>([
+    ['a changed byte', () => spoil(-1, 110), /entries 110 to 110 are unreadable/],
+    ['EIO', () => unreadable(segment(-1), offsetOf(-1, 110)), /entries 10\d to 11\d are unreadable/],
+    ['a missing segment', () => rmSync(segment(-1)), /entries 101 to 115 are unreadable/],
+    ['an older damage too', () => [spoil(-1, 110), rmSync(segment(0))], /entries 110 to 110 are unreadable/],
+  ])('fails and names the entries that were never shipped, with %s', async (_, damage, named) => {
+    await appendUpTo(100, { ship: true })
+    await appendUpTo(115)
+    damage()
+
+    const { status, err } = await walrus('ship log archive --once')
+    expect(status).toBe(1)
+    expect(err).toMatch(named)
+    expect(err).toContain('A restore would lose every entry after 100')
+    expect(await restored()).toEqual(entries(100))
+  })
+
+  it('fails for damage after a watermark that power loss has set back', async () => {
+    await appendUpTo(100, { ship: true })
+    const wal = await openWal('log', { encoding: text() })
+    cpSync('log', 'crashed', { recursive: true })
+    for (let index = 101; index <= 115; index++) await wal.append(entry(index))
+    cpSync(segment(-1), segment(-1).replace('log', 'crashed'))
+    await wal.close()
+    rmSync('log', { recursive: true })
+    cpSync('crashed', 'log', { recursive: true })
+    spoil(-1, 110)
+
+    const named = expect.stringContaining('entries 110 to 110 are unreadable')
+    expect(await walrus('ship log archive --once')).toMatchObject({ status: 1, err: named })
+  })
+
+  it.each([
+    ['is older', 90],
+    ['has diverged', 115],
+  ])('does not complete a damaged copy that %s from the archive', async (_, lastIndex) => {
+    await appendUpTo(90)
+    cpSync('log', 'snapshot', { recursive: true })
+    await appendUpTo(100, { ship: true })
+    rmSync('log', { recursive: true })
+    cpSync('snapshot', 'log', { recursive: true })
+    if (lastIndex > 90) await appendUpTo(lastIndex)
+    zeroHeader(-1)
+    const before = fileContents()
+
+    expect(await walrus('ship log archive --once')).toMatchObject({ status: 1 })
+    expect(fileContents()).toEqual(before)
+  })
+
+  it('ships the rest but fails if it was asked to refresh', async () => {
+    await appendUpTo(100, { ship: true })
+    await appendUpTo(115)
+    rmSync(segment(1))
+    expect(await walrus('ship log archive --once --refresh 1ms')).toMatchObject({ status: 1 })
+    expect(await restored()).toEqual(entries(115))
+  })
+
+  it('does not take a volume that is down for damage', async () => {
+    await appendUpTo(100, { ship: true })
+    onTestFinished(failReads(({ file, length }) => (file.path.includes('archive') ? length : -1)))
+    const err = expect.stringContaining('The volume may be down')
+    expect(await walrus('ship log archive --once')).toMatchObject({ status: 1, err })
+  })
+})
