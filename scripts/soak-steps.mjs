@@ -10,7 +10,7 @@ import { delimiter, resolve } from 'node:path'
 import { parseArgs } from 'node:util'
 
 const OUTPUT = 'build/soak'
-const PROGRAMS = ['crash', 'fuzz', 'kills', 'mutants']
+const PROGRAMS = ['crash', 'fuzz', 'kills', 'mutants', 'repair']
 const CRASH = 'node --single-threaded-gc build/crash/test/system/crash/main.js'
 const MATRICES = ['loaders', 'streams', 'bundlers', 'runtimes', 'types', 'package-managers']
 /** A job that runs this long has hung, and fails. */
@@ -50,6 +50,7 @@ const STEPS = {
   corruption: () => seed =>
     `node build/crash/test/system/crash/structure/main.js --count ${seconds * 100} --seed ${seed}`,
   fuzz: () => seed => `node build/fuzz/test/system/fuzz/main.js --minutes ${seconds / 60} --seed ${seed}`,
+  repair: () => seed => `node build/repair/test/system/repair/main.js --minutes ${seconds / 60} --seed ${seed}`,
   simulation: () => seed => `node scripts/soak.mjs simulate --minutes ${seconds / 60} --seed ${seed}`,
   kill9: () => seed => `node build/kills/main.js log --rounds ${seconds * 2} --seed ${seed}`,
   drill: () => seed => `node build/kills/main.js archive --rounds ${seconds} --seed ${seed}`,

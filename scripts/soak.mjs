@@ -27,6 +27,10 @@ const TESTS = {
     about: 'Flipped bits, swapped files and invalid headers',
     commands: [compile('crash'), 'build/crash/test/system/crash/structure/main.js --count 100000'],
   },
+  repair: {
+    about: 'Whole applications after damage, a restore and a repair: [--minutes 10] [--seed N] [--count N]',
+    commands: [compile('repair'), 'build/repair/test/system/repair/main.js'],
+  },
   fuzz: {
     about: 'Random programs against a model',
     commands: [compile('fuzz'), 'build/fuzz/test/system/fuzz/main.js'],
