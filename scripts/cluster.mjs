@@ -160,6 +160,14 @@ async function killDuringUpload(role, find) {
   )
 }
 
+/** The views of every host that is running, whether it is the writer or a standby. */
+function readAllTotals() {
+  const running = hosts.filter(({ name }) => !processes.get(name).killed)
+  const read = host => request(host, '/live').then(() => request(host, '/totals'))
+  return Promise.all(running.map(host => retry(`read the totals of ${host.name}`, () => read(host).then(JSON.parse))))
+}
+
+await readAllTotals()
 const { name: firstWriter } = await retry('find the writer', findWriter)
 console.log(`Piping a ticket for each of ${tickets.length} real flights into ${firstWriter}.`)
 const uploading = upload('tickets', ticketLines)
@@ -170,8 +178,9 @@ await uploading
 
 const expected = new Map()
 for (const { item } of input) expected.set(item, (expected.get(item) ?? 0) + 1)
-const { sqlite, rxjs } = await readTotals()
-deepStrictEqual(new Map(sqlite), expected)
-deepStrictEqual(new Map(rxjs), expected)
-console.log(`The SQLite view and the RxJS view match the input: ${sum(sqlite)} sales of ${expected.size} items.`)
+for (const { sqlite, rxjs } of await readAllTotals()) {
+  deepStrictEqual(new Map(sqlite), expected)
+  deepStrictEqual(new Map(rxjs), expected)
+}
+console.log(`The views of the writer and the standby match the input: ${input.length} sales of ${expected.size} items.`)
 process.exit(0)

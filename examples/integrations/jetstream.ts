@@ -6,8 +6,9 @@ import { openJetStreamWal } from 'walrus-wal/jetstream'
 import { type Flight, flights } from '../support/flights.js'
 
 export async function importFlights(source: Iterable<Flight> | AsyncIterable<Flight>, servers: string[]) {
-  // By default the client stops reconnecting after ten attempts, which fails the log.
-  const connection = await connect({ servers, maxReconnectAttempts: -1, waitOnFirstConnect: true })
+  // A lost machine closes no connections. By default the client takes minutes to notice, and gives up after ten attempts.
+  const failover = { pingInterval: 1000, timeout: 2000, maxReconnectAttempts: -1, waitOnFirstConnect: true }
+  const connection = await connect({ servers, ...failover })
   try {
     await using wal = await openJetStreamWal(connection, 'flights', { encoding: json<Flight>(), durability: 'disk' })
     // With a producer id, a second run skips what is already stored.

@@ -23,7 +23,6 @@ export function namesOf(generation: number, partition: number) {
 export const logOptions = {
   encoding: json(),
   durability: 'disk',
-  requestTimeoutMs: 2000,
   // Otherwise a host with a wrong generation would start over on empty logs.
   createIfMissing: false,
 } as const

@@ -1,4 +1,4 @@
-// The upload ids of 'three-hosts/sales.ts'. cluster.integration.test.ts covers its failover.
+// The probes and upload ids of 'three-hosts/sales.ts'. cluster.integration.test.ts covers its failover.
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
@@ -15,7 +15,32 @@ const MINUTE = 60_000
 const MOVABLE_CLOCK = `data:text/javascript,const { now } = Date;
   process.on('message', ms => { Date.now = () => now() + ms; process.send('moved') })`
 
+const succeeds = async (response: Promise<Response>) => (await response.catch(() => undefined))?.ok
+
 beforeAll(assertBuildIsFresh)
+
+it.runIf(CAN_STRIP_TYPES)('answers /live and /totals as a standby, and takes uploads only as the writer', async () => {
+  const { server, nc: connection } = await startServer()
+  await using writer = await openJetStreamWal(connection, 'sales', { encoding: json() })
+  const port = await freePort()
+  const child = fork(fromRoot('examples/three-hosts/sales.ts'), [String(port), `127.0.0.1:${server.port}`], {
+    cwd: workingDirectory(),
+    execArgv: ['--no-warnings'],
+  })
+  onTestFinished(() => killProcess(child))
+  const send = (path: string, init?: RequestInit) => fetch(`http://127.0.0.1:${port}${path}`, init)
+  const upload = () => send(`/uploads/${Date.now()}-a`, { method: 'PUT', body: '{"item":"tea"}\n' })
+  const statuses = async () => [await send('/live'), await send('/health'), await upload()].map(({ status }) => status)
+
+  await eventually(() => succeeds(send('/totals')))
+  await writer.append({ item: 'milk' })
+  expect(await (await send('/totals')).json()).toEqual({ sqlite: [['milk', 1]], rxjs: [['milk', 1]] })
+  expect(await statuses()).toEqual([200, 503, 503])
+
+  await writer.close()
+  await eventually(() => succeeds(send('/health')))
+  expect(await statuses()).toEqual([200, 200, 200])
+})
 
 it.runIf(CAN_STRIP_TYPES)('forgets an upload id only after its retries are refused, and keeps fixed ids', async () => {
   const { server, nc: connection } = await startServer()
@@ -37,7 +62,8 @@ it.runIf(CAN_STRIP_TYPES)('forgets an upload id only after its retries are refus
     await once(child, 'message')
     return Date.now() + minutes * MINUTE
   }
-  await eventually(() => send('/health').catch(() => false))
+  await eventually(() => succeeds(send('/health')))
+  await eventually(() => succeeds(send('/totals')))
 
   const start = Date.now()
   expect(await upload('no-time')).toBe(400)

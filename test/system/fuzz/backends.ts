@@ -39,7 +39,7 @@ export function jetStreamBackend(root: string, connection: NatsConnection): Back
     scratch: root,
     unsupported: ['rotate', 'getSync', 'compact', 'erase', 'truncateAfter', 'reset'],
     open: ({ highWaterMark }) =>
-      openJetStreamWal(connection, name, { encoding, durability: 'disk', highWaterMark: highWaterMark! }),
+      openJetStreamWal(connection, name, { encoding, durability: 'disk', lockTimeoutMs: 0, highWaterMark }),
     follow: () => followJetStreamWal(connection, name, { encoding }),
   }
 }
