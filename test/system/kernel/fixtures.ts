@@ -1,5 +1,15 @@
 import { type ChildProcess, spawn } from 'node:child_process'
-import { existsSync, mkdirSync, rmSync, statfsSync, symlinkSync } from 'node:fs'
+import {
+  closeSync,
+  existsSync,
+  mkdirSync,
+  openSync,
+  readFileSync,
+  rmSync,
+  statfsSync,
+  symlinkSync,
+  writeSync,
+} from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import type { WalOptions } from '../../../src/core/types/opening.js'
@@ -191,6 +201,17 @@ export class Mount {
     run('umount', this.path)
     const image = join(this.#scratch, 'image')
     while (existsSync(image) && execFileSync('losetup', ['-j', image]).length > 0) await pause(20)
+  }
+
+  /** Changes every copy of `text` on the device, behind the back of the file system. */
+  async corrupt(text: string): Promise<void> {
+    await this.unmount()
+    const image = join(this.#scratch, 'image')
+    const bytes = readFileSync(image)
+    const fd = openSync(image, 'r+')
+    for (let at = bytes.indexOf(text); at >= 0; at = bytes.indexOf(text, at + 1)) writeSync(fd, '?', at)
+    closeSync(fd)
+    this.mount()
   }
 
   /** Simulates power loss: discards unflushed data and fails all further I/O. */
