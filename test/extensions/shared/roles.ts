@@ -57,7 +57,7 @@ function injectFaults(directory: string) {
   }
 }
 
-/** Opens a log in a role. `owned` is the `Wal` that writes, and `wal` is the object under test. */
+/** Opens a log in a role. `owned` is the `Wal` that writes, `first` is the object that has opened it, and `wal` is the object under test. */
 export async function openInRole<Out, In>(role: Role, options: WalOptions & { encoding: Encoding<In, Out> }) {
   const root = tempDirectory('shared')
   const directory = join(root, 'log')
@@ -82,5 +82,5 @@ export async function openInRole<Out, In>(role: Role, options: WalOptions & { en
     opened.push(await shareWal(directory, { ...shareOptions, onOwner: owned => owning.resolve(owned) }))
     if (role === 'a non-owner') opened.unshift(await shareWal(directory, shareOptions))
   }
-  return { ...faults, wal: opened[0] as SharedWal<Out, In>, owned: await owning.promise, close }
+  return { ...faults, wal: opened[0] as SharedWal<Out, In>, owned: await owning.promise, first: opened.at(-1)!, close }
 }

@@ -1,9 +1,13 @@
+import { Socket } from 'node:net'
 import type { Readable } from 'node:stream'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { internalsOf } from '../../../src/core/internals.js'
 import type { SharedWal } from '../../../src/extensions/shared/index.js'
 import type { FileLog } from '../../../src/file-log/file-log.js'
+import { nodeFileSystem } from '../../../src/file-system/node.js'
+import type { FileSystem } from '../../../src/file-system/types.js'
 import type { Wal } from '../../../src/index.js'
+import { systemClock } from '../../../src/util/clock.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
 import { until } from '../../helpers/waiting.js'
@@ -76,13 +80,57 @@ describe.runIf(CAN_SHARE).each(['entries', 'sse'] as const)('%s from the end of 
     return undefined
   }
 
-  it('start at the call, even if the request has to wait', async () => {
+  async function members() {
     const { share } = sharedFixture()
     const owned = deferred<Wal<unknown>>()
-    await share({ onOwner: wal => owned.resolve(wal) })
-    const [owner, other] = [await owned.promise, await share()]
+    const first = await share({ onOwner: wal => owned.resolve(wal) })
+    return { first, owner: await owned.promise, other: await share() }
+  }
+
+  const flushWatermark = (owner: Wal<unknown>) => (internalsOf(owner)!.log as FileLog<never, unknown>).flushWatermark()
+
+  it('start at the call, even if the owner commits before it reads the request', async () => {
+    const { first, owner, other } = await members()
+    for (const wal of [first, other]) {
+      await wal.append('old')
+      // What is written stays in the socket until the entry is committed.
+      const unread: (() => unknown)[] = []
+      const write = vi.spyOn(Socket.prototype, 'write').mockImplementation(function (this: Socket, frame) {
+        return unread.push(() => this.write(frame)) > 0
+      })
+      const stream = fromEnd(wal)
+      const index = await owner.append('new').finally(() => write.mockRestore())
+      for (const deliver of unread) deliver()
+      await wal.append('later')
+      expect(await firstIndex(stream)).toBe(index)
+    }
+  })
+
+  it('start at the call during a handover', async () => {
+    const { first, other } = await members()
+    await other.append('old')
+    const closed = first.close()
+    await until(() => !first.isOwner)
+    const [appended, stream] = [other.append('new'), fromEnd(other)]
+    await Promise.all([closed, appended, other.append('later')])
+    expect(await firstIndex(stream)).toBe(2)
+  })
+
+  it('start after a truncation that the process has not seen', async () => {
+    const watch = vi.spyOn(nodeFileSystem as Required<FileSystem>, 'watch').mockReturnValue(() => undefined)
+    onTestFinished(() => watch.mockRestore())
+    const { owner, other } = await members()
+    await other.get((await other.appendBatch([1, 2, 3, 4])).lastIndex)
+    await owner.truncateAfter(1)
+    const large = [0, 1, 2, 3, 4].map(() => other.append('x'.repeat(2 << 20)))
+    expect(await firstIndex(fromEnd(other))).toBe(2)
+    await Promise.all(large)
+  })
+
+  it('start at the call, even if the request has to wait', async () => {
+    const { owner, other } = await members()
     await owner.appendBatch(['old', 'old'])
-    await (internalsOf(owner)!.log as FileLog<never, unknown>).flushWatermark()
+    await flushWatermark(owner)
 
     // These fill the window of requests, so the question for the end leaves only after their commit.
     const large = [0, 1, 2].map(() => other.append('x'.repeat(3 << 20)))
@@ -90,12 +138,42 @@ describe.runIf(CAN_SHARE).each(['entries', 'sse'] as const)('%s from the end of 
     await Promise.all(large)
   })
 
-  it('do not include an append that was acknowledged just before', async () => {
-    const wal = await sharedFixture().share()
-    for (let i = 0; i < 20; i++) {
-      await wal.append('old')
-      const first = firstIndex(fromEnd(wal))
-      expect(await wal.append('new')).toBe(await first)
+  it('do not include an entry that was acknowledged just before, although the watermark is not due', async () => {
+    const { share } = sharedFixture()
+    const owned = deferred<Wal<unknown>>()
+    const serve = (wal: Wal<unknown>) => ({ store: () => wal.append('old') })
+    const first = await share({ onOwner: wal => owned.resolve(wal), serve })
+    const [owner, other] = [await owned.promise, await share()]
+    const cases = [
+      [() => first.append('old'), other],
+      [() => (first as SharedWal<unknown, unknown, ReturnType<typeof serve>>).call('store'), other],
+      [() => owner.append('old'), first],
+    ] as const
+    // The owner now takes its last write of the watermark for a future one, and postpones the next.
+    await first.append('old')
+    const clock = vi.spyOn(systemClock, 'monotonic').mockReturnValue(-1_000_000)
+    onTestFinished(() => clock.mockRestore())
+    for (const [write, wal] of cases) {
+      await write()
+      // This keeps the request from leaving at once.
+      const large = wal.append('x'.repeat(5 << 20))
+      const index = firstIndex(fromEnd(wal))
+      expect(await index).toBe(await large)
+    }
+  })
+})
+
+describe.runIf(CAN_SHARE)('a replay of a shared log at its limit', () => {
+  it('does not start in a segment that retention is about to delete', async () => {
+    const { share } = sharedFixture()
+    const owned = deferred<Wal<unknown>>()
+    await share({ retention: { maxSegments: 2 }, onOwner: wal => owned.resolve(wal) })
+    const [owner, other] = [await owned.promise, await share()]
+    for (let round = 0; round < 4; round++) {
+      await other.appendBatch([1, 2])
+      await owner.rotate()
+      const [first] = await other.replay({ limit: 1 }).toArray()
+      expect(first!.index).toBe(2 * round + 1)
     }
   })
 })

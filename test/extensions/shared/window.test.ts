@@ -1,8 +1,11 @@
 import { pipeline } from 'node:stream/promises'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { json } from '../../../src/index.js'
+import { systemClock } from '../../../src/util/clock.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
 import { turns, until } from '../../helpers/waiting.js'
 import { sharedFixture } from './helpers.js'
+import { openInRole } from './roles.js'
 
 describe.runIf(CAN_SHARE)('the streams of one process', () => {
   it('share a window, in which each has a request that ends with the owner', async () => {
@@ -35,5 +38,29 @@ describe.runIf(CAN_SHARE)('the streams of one process', () => {
     await Promise.all([owner.handOver(), ...piped])
     for (const key of ['a', 'b', 'c'])
       expect((await wal.replay({ key }).toArray()).map(({ data }) => data)).toEqual(rows)
+  })
+})
+
+describe.runIf(CAN_SHARE)('a pipeline into a shared log whose disk is slow', () => {
+  it.each(['serves', 'hands the log over'])('outlasts timeoutMs while the owner %s', async what => {
+    const { wal, owned, first, setDisk } = await openInRole('a non-owner', { encoding: json() })
+    // Only the ticks of the timeout are this long. The owner's own timers keep their pace.
+    const { setTimer } = systemClock
+    let ticks = 0
+    const timers = vi.spyOn(systemClock, 'setTimer').mockImplementation((callback, ms, options) => {
+      if (ms === 10_000) ticks++
+      return setTimer(callback, ms === 10_000 ? 1 : ms, options)
+    })
+    onTestFinished(() => timers.mockRestore())
+
+    setDisk('held')
+    const piped = pipeline([1, 2, 3], wal.writable())
+    await until(() => owned.lastIndex === 3)
+    const closed = what === 'serves' ? undefined : first.close()
+    await Promise.race([piped, until(() => ticks > 40)])
+    timers.mockRestore()
+    setDisk('ok')
+    await Promise.all([piped, closed])
+    expect((await wal.replay().toArray()).map(({ data }) => data)).toEqual([1, 2, 3])
   })
 })
