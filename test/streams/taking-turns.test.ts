@@ -14,21 +14,33 @@ import { until } from '../helpers/waiting.js'
 const ROWS = 200
 const highWaterMark = 100_000
 
-/** Pipes three synchronous sources at once. Each must have a share of the first half of the log. */
-async function expectTurns(wal: Pick<Wal<string>, 'writable' | 'replay'>): Promise<void> {
-  const names = ['a', 'b', 'c']
-  await Promise.all(names.map(name => pipeline(Readable.from(Array(ROWS).fill(name.repeat(4000))), wal.writable())))
+type Source = (rows: string[]) => Iterable<string> | AsyncIterable<string>
+
+const SOURCES: Record<string, Source> = {
+  streams: rows => Readable.from(rows),
+  *generators(rows) {
+    yield* rows
+  },
+  async *'async generators'(rows) {
+    yield* rows
+  },
+}
+
+/** Pipes four sources that never wait. Each must have a share of the first half of the log. */
+async function expectTurns(wal: Pick<Wal<string>, 'writable' | 'replay'>, source: Source): Promise<void> {
+  const names = ['a', 'b', 'c', 'd']
+  await Promise.all(names.map(name => pipeline(source(Array(ROWS).fill(name.repeat(4000))), wal.writable())))
   const firstHalf = await wal.replay({ to: (names.length * ROWS) / 2 }).toArray()
   for (const name of names) expect(firstHalf.filter(({ data }) => data[0] === name).length).toBeGreaterThan(ROWS / 8)
 }
 
-test('streams that wait for room take turns', async () => {
+test.each(Object.entries(SOURCES))('%s that wait for room take turns', async (_, source) => {
   await using wal = await openLog(undefined, { highWaterMark })
-  await expectTurns(wal)
+  await expectTurns(wal, source)
 })
 
 test.runIf(CAN_SHARE)('streams that wait for room in a shared log take turns', async () => {
-  await expectTurns((await sharedFixture().share({ highWaterMark })) as unknown as Wal<string>)
+  await expectTurns((await sharedFixture().share({ highWaterMark })) as unknown as Wal<string>, SOURCES['generators']!)
 })
 
 test('a paused log does not keep the streams that gave up waiting, and serves the others', async () => {
