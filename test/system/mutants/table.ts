@@ -24,6 +24,7 @@ import { SEGMENTS } from './tables/segments.js'
 import { SHIP } from './tables/ship.js'
 import { STATE_STORE } from './tables/state-store.js'
 import { STREAMS } from './tables/streams.js'
+import { TIMING } from './tables/timing.js'
 import { WRITING } from './tables/writing.js'
 
 export const MUTANTS: readonly Mutant[] = [
@@ -52,5 +53,6 @@ export const MUTANTS: readonly Mutant[] = [
   ...SEGMENTS,
   ...SHIP,
   ...STREAMS,
+  ...TIMING,
   ...WRITING,
 ]

@@ -1,0 +1,3 @@
+import { timingSuites } from './suites.js'
+
+timingSuites('quick')

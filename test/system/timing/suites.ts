@@ -1,0 +1,16 @@
+import { backpressureSuite } from './backpressure-suite.js'
+import type { Tier } from './cells.js'
+import { interruptionSuite } from './interruption-suite.js'
+import { readerSuite } from './reader-suite.js'
+import { removalSuite } from './removal-suite.js'
+import { sleeperSuite } from './sleeper-suite.js'
+import { waitSuite } from './wait-suite.js'
+
+export function timingSuites(tier: Tier): void {
+  backpressureSuite(tier)
+  interruptionSuite(tier)
+  readerSuite(tier)
+  sleeperSuite(tier)
+  waitSuite(tier)
+  removalSuite(tier)
+}
