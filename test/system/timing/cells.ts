@@ -1,7 +1,10 @@
 import { IS_SOAK } from '../../helpers/tier.js'
 
-/** `quick` is `npm test`. With WALRUS_SOAK, either one runs every cell. */
+/** `quick` is `npm test`. */
 export type Tier = 'quick' | 'long'
+
+/** WALRUS_SOAK multiplies the long tier's samples by this, which exhausts all but the largest tables. */
+const SOAK_FACTOR = 30
 
 type Axes = Record<string, readonly unknown[]>
 export type CellOf<A extends Axes> = { [Name in keyof A]: A[Name][number] }
@@ -20,13 +23,13 @@ export const namesOf = <T extends object>(table: T) => Object.keys(table) as (ke
 export const range = (first: number, last: number) => Array.from({ length: last - first + 1 }, (_, i) => first + i)
 
 /**
- * Selects about `counts[tier]` cells, the same in every run. A stride could fall in step with an axis and miss one of its
- * values, so this hashes the position. Tests that pass another `salt` select other cells.
+ * Selects `counts[tier]` cells, the same in every run. A fraction is the chance of one more. A stride could fall in step
+ * with an axis and miss one of its values, so this hashes. Tests that pass another `salt` select other cells.
  */
-export function sample<T>(cells: T[], tier: Tier, counts: Record<Tier, number>, salt = ''): T[] {
-  if (IS_SOAK) return cells
+export function sample<T>(cells: T[], tier: Tier, counts: Record<Tier, number>, salt: string): T[] {
   const seed = [...`${tier}${salt}`].reduce((hash, letter) => mix(hash + letter.charCodeAt(0)), 0)
-  return cells.filter((_, i) => mix(seed + i) / 2 ** 32 < counts[tier] / cells.length)
+  const count = Math.floor((IS_SOAK ? SOAK_FACTOR * counts.long : counts[tier]) + seed / 2 ** 32)
+  return count >= cells.length ? cells : range(1, count).map(i => cells[mix(seed + i) % cells.length]!)
 }
 
 function mix(value: number): number {

@@ -1,10 +1,12 @@
 /* The inputs of a write stream, and the outcome that the reference promises for each. Nothing here depends on timing. */
+import { isUtf8 } from 'node:buffer'
 import { bytes, type Encoding, json, text } from '../../../src/index.js'
 import { namesOf, product, range } from './cells.js'
 
 const RECORDS = 8
 /** A resumed producer has stored the records up to this one in an earlier run. */
-export const RESUMED_AFTER = 3
+const RESUMED_AFTER = 3
+const MISSING_SEQUENCE = 7
 export const LIMITS = { maxEntryBytes: 2000, maxBatchBytes: 4000 }
 const MAX_LINE_BYTES = 3000
 
@@ -160,6 +162,8 @@ const CUTS = {
   // The long runs of 'x' would only take time.
   'by byte': (all: Buffer) =>
     cut(all, start => start + (all.includes('x'.repeat(500), start) && all[start] === 0x78 ? 499 : 1)),
+  // This also splits the surrogate pairs.
+  'as short strings': (all: Buffer) => (isUtf8(all) ? String(all).match(/x{100,}|.{1,2}/gs)! : [all]),
   'by 37 bytes': (all: Buffer) => cut(all, start => start + 37),
 }
 
@@ -180,11 +184,16 @@ export const INPUTS = namesOf(FORMS).flatMap(form => {
     bad: BAD_RECORDS,
     onInvalid: ['absent', 'skips', 'throws'],
     producer: numberOf === undefined ? (['named'] as const) : (['none', 'numbered', 'contiguous'] as const),
-    isResumed: [false, true],
+    history: ['new', 'resumed', 'resumed with another input', 'lacks a sequence'],
     hasKey: [false, true],
     cut: input === 'lines' ? namesOf(CUTS) : [undefined],
     lastLine: input === 'lines' ? (['whole', 'keep', 'drop', 'error'] as const) : [undefined],
-  }).filter(({ producer, isResumed, bad }) => !isResumed || (producer !== 'none' && !(bad[0]! <= RESUMED_AFTER)))
+  }).filter(({ history, producer, bad, onInvalid }) => {
+    if (history === 'new') return true
+    if (history === 'lacks a sequence')
+      return producer !== 'none' && producer !== 'numbered' && ['', '5,6'].includes(bad.join())
+    return producer !== 'none' && (!(bad[0]! <= RESUMED_AFTER) || (onInvalid === 'skips' && form !== 'entries'))
+  })
 })
 
 export type Input = (typeof INPUTS)[number]
@@ -196,12 +205,28 @@ function flawOf({ form, flaw, bad }: Input, n: number): Flaw | undefined {
 }
 
 function recordOf(input: Input, n: number, id: string): unknown {
-  return (flawOf(input, n) ?? FORMS[input.form]).record(n, id)
+  const number = input.history === 'lacks a sequence' && n >= MISSING_SEQUENCE ? n + 1 : n
+  return (flawOf(input, n) ?? FORMS[input.form]).record(number, id)
+}
+
+/** What an earlier run of the producer has sent, or undefined if there was none. */
+export function earlierChunksOf(input: Input, id: string): unknown[] | undefined {
+  if (input.history === 'resumed') return chunksOf(input, id, RESUMED_AFTER)
+  if (input.history !== 'resumed with another input') return undefined
+  return chunksOf(input, id, RESUMED_AFTER, record =>
+    typeof record === 'string' ? record.replace('é', 'e') : JSON.parse(JSON.stringify(record).replace('é', 'e')),
+  )
 }
 
 /** What the source emits, up to the record `last`. */
-export function chunksOf(input: Input, id: string, last = RECORDS): unknown[] {
+export function chunksOf(
+  input: Input,
+  id: string,
+  last = RECORDS,
+  changeLast = (record: unknown) => record,
+): unknown[] {
   const records = range(1, last).map(n => recordOf(input, n, id))
+  records.push(changeLast(records.pop()))
   if (input.cut === undefined) return records
   const all = Buffer.concat(records.flatMap(line => [Buffer.from(line as string), Buffer.from('\n')]))
   return CUTS[input.cut](last === RECORDS && input.lastLine !== 'whole' ? all.subarray(0, -1) : all)
@@ -236,12 +261,13 @@ export function describeError(error: Error | undefined): string | undefined {
 }
 
 export function expectedOf(input: Input) {
-  const { lastLine, onInvalid, isResumed } = input
+  const { lastLine, onInvalid, history } = input
+  let skippedChunks = 0
   const stored: unknown[] = []
   const diverted: string[] = []
-  const outcome = (error?: string) => ({ error, stored, diverted, skippedChunks: isResumed ? RESUMED_AFTER : 0 })
+  const outcome = (error?: string) => ({ error, stored, diverted, skippedChunks })
 
-  for (const n of range(isResumed ? RESUMED_AFTER + 1 : 1, RECORDS)) {
+  for (const n of range(1, RECORDS)) {
     const at = `at ${lastLine === undefined ? 'Chunk' : 'Line'} ${n}`
     const flaw = flawOf(input, n)
     if (n === RECORDS && (lastLine === 'drop' || lastLine === 'error')) {
@@ -251,7 +277,10 @@ export function expectedOf(input: Input) {
       return outcome(lastLine === 'error' ? `${INVALID} ${at}` : undefined)
     }
     if (flaw === undefined) {
-      stored.push(...FORMS[input.form].stored(n))
+      if (history === 'lacks a sequence' && n === MISSING_SEQUENCE) return outcome(`WAL_MISMATCH ${at}`)
+      if (history === 'resumed with another input' && n === RESUMED_AFTER) return outcome(`WAL_MISMATCH ${at}`)
+      if (history.startsWith('resumed') && n <= RESUMED_AFTER) skippedChunks++
+      else stored.push(...FORMS[input.form].stored(n))
       continue
     }
     if (onInvalid !== 'absent' && !flaw.isFatal) diverted.push(`${flaw.code} ${at}`)

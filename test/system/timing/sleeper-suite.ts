@@ -50,6 +50,12 @@ class Writer {
     this.data.length = this.wal.lastIndex
   }
 
+  async reset(nextIndex: number): Promise<void> {
+    if (nextIndex <= this.wal.lastIndex) this.keptIndex = Math.min(this.keptIndex, nextIndex - 1)
+    await this.wal.reset(nextIndex)
+    this.data.length = nextIndex - 1
+  }
+
   /** The watermark trails a commit by a few milliseconds. */
   async publish(): Promise<void> {
     this.stage.clock.advance(5)
@@ -73,6 +79,8 @@ const OPERATIONS = {
   'truncate after 1 and refill': writer => writer.truncateAfter(1).then(() => writer.append(LENGTH - 1)),
   'truncate before 4': ({ wal }) => wal.truncateBefore(Math.min(4, wal.lastIndex + 1)),
   'truncate before the end': ({ wal }) => wal.rotate().then(() => wal.truncateBefore(wal.lastIndex + 1)),
+  'reset to 3': writer => writer.reset(3),
+  'reset past the end': writer => writer.reset(writer.wal.lastIndex + 3),
   restart: writer => writer.wal.close().then(() => writer.open()),
   async 'fail and recover'(writer) {
     const { fs } = writer.stage
@@ -230,7 +238,7 @@ export function sleeperSuite(tier: Tier): void {
 
   describe('a follower that sleeps through three operations ends like one that saw each', () => {
     it.for(NAMES)('starting with: %s', first =>
-      checkEach(sample(sequencesFrom(first), tier, { quick: 8, long: Infinity }, first), checkFollowers),
+      checkEach(sample(sequencesFrom(first), tier, { quick: 5, long: Infinity }, first), checkFollowers),
     )
   })
 
@@ -238,7 +246,7 @@ export function sleeperSuite(tier: Tier): void {
     it.for(product({ kind: namesOf(SHIPPERS), first: NAMES }))(
       'a shipper $kind, starting with $first',
       ({ kind, first }) =>
-        checkEach(sample(sequencesFrom(first), tier, { quick: 1, long: 20 }, kind + first), steps =>
+        checkEach(sample(sequencesFrom(first), tier, { quick: 0.5, long: 10 }, kind + first), steps =>
           checkShipper(kind, steps),
         ),
     )

@@ -1,8 +1,10 @@
 import { backpressureSuite } from './backpressure-suite.js'
 import type { Tier } from './cells.js'
 import { interruptionSuite } from './interruption-suite.js'
+import { linesSuite } from './lines-suite.js'
 import { readerSuite } from './reader-suite.js'
 import { removalSuite } from './removal-suite.js'
+import { rotationSuite } from './rotation-suite.js'
 import { sleeperSuite } from './sleeper-suite.js'
 import { waitSuite } from './wait-suite.js'
 
@@ -13,4 +15,6 @@ export function timingSuites(tier: Tier): void {
   sleeperSuite(tier)
   waitSuite(tier)
   removalSuite(tier)
+  rotationSuite(tier)
+  linesSuite(tier)
 }

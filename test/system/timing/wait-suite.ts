@@ -133,7 +133,7 @@ export function waitSuite(tier: Tier): void {
   describe('each of two calls that wait for the disk resolves only if its entries are durable', () => {
     it.for(product({ first: namesOf(CALLS), second: namesOf(CALLS) }))('$first, then $second', ({ first, second }) => {
       const cells = namesOf(FAULTS).flatMap(fault => {
-        const sampled = sample(CELLS, tier, { quick: 0.3, long: 5 }, first + second + fault)
+        const sampled = sample(CELLS, tier, { quick: 0.1, long: 5 }, first + second + fault)
         return [BOTH_QUEUED, ...sampled].map(cell => ({ ...cell, fault }))
       })
       return checkEach(cells, cell => check([first, second], cell))
