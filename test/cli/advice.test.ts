@@ -1,5 +1,6 @@
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
+import { shipperName } from '../../src/core/shipper-name.js'
 import { directoryStore, shipWal } from '../../src/extensions/ship/index.js'
 import { openWal, text } from '../../src/index.js'
 import { useWorkingDirectory, walrus } from './in-process.js'
@@ -39,11 +40,32 @@ describe('the advice for a damaged log', () => {
     expect(salvage).toContain('can store kept entries a second time')
   })
 
+  it('warns of key versions even if no entry with a key is left', async () => {
+    const wal = await openWal('log', { encoding: text() })
+    await wal.append('first', { key: 'cart' })
+    await wal.append('second')
+    const { path } = wal.segments()[0]!
+    await wal.close()
+    const at = readFileSync(path).indexOf('first')
+    zero(path, at, at + 1)
+    expect((await walrus('repair log --dry-run')).out).toContain('Key versions may be reused')
+  })
+
   it('is a seek for a bad checkpoint, which mends it', async () => {
     await createLog()
     zero('log/consumers/mailer', 0, 8192)
     expect((await walrus('verify log')).out).toMatch(/needs no repair.*consumers seek/)
     expect(await walrus('consumers seek log mailer 2')).toMatchObject({ status: 0 })
+    expect(await walrus('verify log')).toMatchObject({ status: 0 })
+  })
+
+  it("is a restart for a shipper's checkpoint, because a seek could release unshipped entries", async () => {
+    await createLog()
+    zero(`log/consumers/${shipperName(directoryStore('archive').name)}`, 0, 8192)
+    expect((await walrus('verify log')).out).toMatch(/needs no repair.*Restart/)
+    const wal = await openWal('log', { encoding: text() })
+    await (await shipWal(wal, directoryStore('archive'))).close()
+    await wal.close()
     expect(await walrus('verify log')).toMatchObject({ status: 0 })
   })
 
