@@ -70,6 +70,18 @@ describe('ship --once of a damaged log', () => {
     expect(await restored()).toEqual(entries(115))
   })
 
+  it('ships the rest past a large segment that is wholly unreadable', async () => {
+    const wal = await openWal('log', { encoding: text() })
+    await wal.appendBatch(entries(3000))
+    const { path } = (await wal.rotate())!
+    await (await shipWal(wal, directoryStore('archive'))).close()
+    await wal.close()
+    await appendUpTo(3010)
+    onTestFinished(failReads(({ file, length }) => (file.path === path ? -1 : length)))
+    expect(await walrus('ship log archive --once')).toMatchObject({ status: 0 })
+    expect(await restored()).toEqual(entries(3010))
+  })
+
   it('ships the rest of a compressed segment whose first block is damaged', async () => {
     await appendUpTo(75, { ship: true })
     await appendUpTo(90)
