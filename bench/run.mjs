@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { parseArgs } from 'node:util'
 import { measure } from './lib/measure.mjs'
-import { costRatio, formatResult, PUBLISHED_GROUPS, publish } from './lib/report.mjs'
+import { costRatio, formatResult, PUBLISHED_GROUPS, publish, writeTables } from './lib/report.mjs'
 import { workloads } from './workloads/index.mjs'
 
 const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
@@ -15,6 +15,7 @@ const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
   --processes N      fresh processes per side of a --base comparison (default 5)
   --threshold N      slowdown in percent that counts as a regression (default 10)
   --publish          run the named groups, or all published ones, and update bench/results and the tables
+  --tables           only generate the tables again from bench/results
   --rounds N         measured rounds per contender (default 5)
   --scale N          multiply data sizes by N (default 1)
   --cpu              use CPU time for every timed workload, which is steadier on a busy machine
@@ -30,6 +31,7 @@ const { values: options, positionals: names } = parseArgs({
     processes: { type: 'string', default: '5' },
     threshold: { type: 'string', default: '10' },
     publish: { type: 'boolean' },
+    tables: { type: 'boolean' },
     rounds: { type: 'string', default: '5' },
     scale: { type: 'string', default: '1' },
     cpu: { type: 'boolean' },
@@ -39,6 +41,7 @@ const { values: options, positionals: names } = parseArgs({
 })
 
 if (options.help) console.log(USAGE)
+else if (options.tables) writeTables(ROOT)
 else if (options.list)
   for (const { name, group, title } of workloads) console.log(group.padEnd(10), name.padEnd(22), title)
 else await main()

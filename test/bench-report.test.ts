@@ -12,7 +12,10 @@ it.each([
   ['ms', { SQLite: [1000, 2000], LMDB: [5000, 10_000], LevelDB: [4000, 8000] }, '1K–2K | LevelDB: 4K–8K | 2× slower'],
   ['ms', { SQLite: [8000, 16_000] }, '8K–16K |  | **4× faster**'],
   ['ms', { SQLite: [2020, 4040] }, '2K–4K |  | the same'],
-  ['MiB', { SQLite: [1000, 2000] }, '1K–2K |  | 2× more'],
+  ['MiB', { SQLite: [1000, 2000] }, '1K–2K |  | 2× the size'],
+  ['µs CPU', { SQLite: [1400, 2800] }, '1.4K–2.8K |  | 1.4× the CPU'],
+  ['µs CPU', { SQLite: [8000, 16_000] }, '8K–16K |  | **0.25× the CPU**'],
+  ['syncs', { SQLite: [1000, 2000] }, '1K–2K |  | 2× as many'],
 ])('prints the paired ratio to the best peer: %s, %j', (unit, peers, cells) => {
   const table = resultTable([{ title: 'Row', unit, samples: { 'walrus-wal': [2000, 4000], ...peers } }], {
     isBrief: true,
@@ -27,6 +30,6 @@ it('prints the CPU time of an example beside its line counts, whether it wins or
     samples: { 'walrus-wal': [ours], SQLite: [20] },
   })
   const rows = examplesTable(fromRoot('.'), [result('nginx-steady', 60), result('nginx-pressure', 10)]).split('\n')
-  expect(rows[2]).toContain('nginx-sqlite.ts) | 3× more | **2× less** |')
+  expect(rows[2]).toContain('nginx-sqlite.ts) | 3× the CPU | **0.5× the CPU** |')
   expect(rows[4]).toContain('ledger-sqlite.ts)** | not measured | not measured |')
 })

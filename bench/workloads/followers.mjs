@@ -8,6 +8,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { median, payloads, times } from '../lib/data.mjs'
 
 const COMMITS = 200
+/** Fewer, because each is followed by a pause. */
+const QUIET_COMMITS = 60
 const PREALLOCATED_BYTES = 8 * 2 ** 20
 
 async function logWriter({ walrus, directory, after }) {
@@ -32,7 +34,7 @@ async function writerByHand({ directory, after }) {
 }
 
 /** `pick({ delaysMs, cpuMs })` returns the figure of a round. */
-function contenders({ pauseMs, perCommit }, pick) {
+function contenders({ pauseMs, perCommit, commits = COMMITS }, pick) {
   const contender = isByHand => async context => {
     const append = await (isByHand ? writerByHand(context) : logWriter(context))
     const config = { isByHand, root: context.root, directory: context.directory }
@@ -44,11 +46,11 @@ function contenders({ pauseMs, perCommit }, pick) {
     await reply()
 
     async function round() {
-      follower.send(COMMITS * perCommit)
+      follower.send(commits * perCommit)
       await reply()
       const report = reply()
       const starts = []
-      for (let seq = 0; seq < COMMITS * perCommit; seq += perCommit) {
+      for (let seq = 0; seq < commits * perCommit; seq += perCommit) {
         starts.push(Number(process.hrtime.bigint()))
         await append(times(perCommit, i => ({ seq: seq + i, ...payloads.json(seq + i) })))
         if (pauseMs > 0) await sleep(pauseMs)
@@ -67,10 +69,16 @@ function contenders({ pauseMs, perCommit }, pick) {
 export const followers = [
   {
     name: 'follower-latency',
-    title: 'From `append()` to a tail in another process, median',
+    title: 'From `append()` to a tail in another process, busy writer, median',
     unit: 'ms',
     target: 7,
     contenders: contenders({ pauseMs: 0, perCommit: 1 }, ({ delaysMs }) => median(delaysMs)),
+  },
+  {
+    name: 'follower-quiet',
+    title: 'The same for a quiet writer, with 10 ms between appends',
+    unit: 'ms',
+    contenders: contenders({ pauseMs: 10, perCommit: 1, commits: QUIET_COMMITS }, ({ delaysMs }) => median(delaysMs)),
   },
   {
     name: 'follower-cpu',

@@ -9,9 +9,10 @@ import { pipeline } from 'node:stream/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { payloads, random, times } from '../lib/data.mjs'
+import { loadFlights } from '../lib/records.mjs'
 import { stores } from '../lib/stores.mjs'
 import { commandContender, histories } from './commands.mjs'
-import { importJob } from './lines.mjs'
+import { lineJobs } from './lines.mjs'
 import { programJobs } from './programs.mjs'
 import { serviceJob } from './service.mjs'
 import { pipedRequestsJob, steadyStateJob } from './small-writes.mjs'
@@ -90,10 +91,10 @@ async function fill(store, entries, valueAt) {
 }
 
 /** Opens a store that was filled and closed earlier, so that no read is served from a write buffer. */
-export async function openFilledStore(name, context, payload) {
+export async function openFilledStore(name, context, payload, { id = payload, valueAt = payloads[payload] } = {}) {
   const open = directory => stores[name]({ ...context, directory, payload })
-  const create = async directory => fill(await open(directory), context.scaled(FILLED), payloads[payload])
-  const store = await open(await context.fixture(`filled-${payload}`, create))
+  const create = async directory => fill(await open(directory), context.scaled(FILLED), valueAt)
+  const store = await open(await context.fixture(`filled-${id}`, create))
   context.after(() => store.close())
   const count = store.lastIndex()
   // Every store must return the same values, and later reads must not overwrite them.
@@ -101,7 +102,7 @@ export async function openFilledStore(name, context, payload) {
   await store.scan(data => scanned.push(data))
   assert.equal(scanned.length, count)
   for (const [index, data] of times(100, () => random(count)).map(index => [index, store.get(index)])) {
-    assert.deepEqual(data, payloads[payload](index))
+    assert.deepEqual(data, valueAt(index))
     assert.deepEqual(scanned[index - 1], data)
   }
   return { store, count }
@@ -124,15 +125,19 @@ async function replay(store, count) {
   return count
 }
 
-async function project(store, count) {
-  const totals = new Map()
-  let events = 0
-  await store.scan(({ account, lines }) => {
-    totals.set(account, (totals.get(account) ?? 0) + lines[0].cents)
-    events++
-  })
-  assert.equal(events, count)
-  return count
+/** Sums up the delays of real flights by distance. */
+async function projecting(name, context) {
+  const { store, count } = await openFilledStore(name, context, 'json', { id: 'flights', valueAt: loadFlights() })
+  return async () => {
+    const totals = new Map()
+    let flights = 0
+    await store.scan(({ distance, delay }) => {
+      totals.set(distance, (totals.get(distance) ?? 0) + delay)
+      flights++
+    })
+    assert.equal(flights, count)
+    return count
+  }
 }
 
 function getRandom(store, count) {
@@ -224,18 +229,23 @@ const boundedBuffer = name => async context => {
 
 const inTwoProcesses = workload => ({ ...workload, processes: workload.singleRound ? 1 : 2 })
 
-/** The table in the README: at most nine rows, chosen by job. It must keep the workloads that walrus-wal loses. */
+/** The table in the README: at most ten rows, chosen by job. It must keep the workloads that walrus-wal loses. */
 export const jobs = [
   {
     name: 'retention',
-    title: 'Store and forward: ingest into a full 64 MiB buffer',
-    unit: 'entries/s',
+    title: 'Ingest into a full 64 MiB buffer',
+    unit: 'µs CPU',
     warmUpMs: 2000,
     contenders: { 'walrus-wal': boundedBuffer('walrus-wal'), SQLite: boundedBuffer('SQLite') },
   },
-  importJob,
+  ...lineJobs,
+  {
+    name: 'projection',
+    title: 'Rebuild state from it with `replay()`',
+    unit: 'µs CPU',
+    contenders: forEachStore(projecting),
+  },
   pipedRequestsJob,
-  { name: 'projection', title: 'Rebuild state from `replay()`', ...readWorkload('json', project) },
   ...programJobs,
   serviceJob,
   {
@@ -244,7 +254,7 @@ export const jobs = [
     ...writeWorkload('json', (store, next) => store.appendAlone(next())),
   },
   steadyStateJob,
-  { name: 'recovery', title: 'Start after `kill -9`, mostly loading code', ...coldStartWorkload(50_000) },
+  { name: 'recovery', title: 'Start after `kill -9`', ...coldStartWorkload(50_000) },
   { name: 'disk', title: 'Size', ...diskWorkload() },
 ].map(inTwoProcesses)
 

@@ -97,7 +97,7 @@ const workloadOf = program => ({
 })
 
 export const programJobs = [
-  { ...workloadOf(accounts), title: 'A whole program: keys, a producer, deletions and a view', target: 1.8 },
+  { ...workloadOf(accounts), title: 'A program with keys, deletions and a view', target: 1.8 },
   {
     ...workloadOf(dashboard),
     title: 'A dashboard: a producer, a state store and retention, where SQLite does less work',

@@ -90,7 +90,7 @@ function workload(unit, { measured = 'operations', isSlowDisk = false } = {}) {
 /** The row of the README. */
 export const serviceJob = {
   name: 'call',
-  title: 'Event-sourced service: `call()` from three workers',
+  title: 'A service: `call()` from three workers',
   target: 0.8,
   ...workload('operations/s'),
 }

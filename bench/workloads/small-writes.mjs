@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
 import { createServer } from 'node:http'
+import { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { payloads } from '../lib/data.mjs'
@@ -21,22 +22,38 @@ async function pipedIntoLog({ walrus, directory }) {
   }
 }
 
-/** Like the log, this checks that each line is JSON, and stores its text. Events cost less than an async iterator. */
+/** Like the log, this checks that each line is JSON, and keeps its text. */
+function checkedLines(chunks) {
+  const lines = Buffer.concat(chunks).toString().trimEnd().split('\n')
+  for (const line of lines) JSON.parse(line)
+  return lines
+}
+
+/** Events cost less than an async iterator. */
 async function readLines(request) {
   const chunks = []
   await new Promise((resolve, reject) => {
     request.on('data', chunk => chunks.push(chunk))
     request.on('end', resolve).on('error', reject)
   })
-  const lines = Buffer.concat(chunks).toString().trimEnd().split('\n')
-  for (const line of lines) JSON.parse(line)
-  return lines
+  return checkedLines(chunks)
 }
 
-const bufferedIntoSqlite = isGrouped => async context => {
+/** Shows how much of the difference to the log is the cost of pipeline() itself. */
+async function pipeLines(request) {
+  const chunks = []
+  function write(chunk, _encoding, callback) {
+    chunks.push(chunk)
+    callback()
+  }
+  await pipeline(request, new Writable({ write }))
+  return checkedLines(chunks)
+}
+
+const bufferedIntoSqlite = (read, isGrouped) => async context => {
   const { appendBatch, lastIndex, close } = await stores.SQLite({ ...context, payload: 'bytes' })
   const commit = isGrouped ? groupCommit(requests => appendBatch(requests.flat())) : appendBatch
-  return { store: async request => commit(await readLines(request)), lastIndex, close }
+  return { store: async request => commit(await read(request)), lastIndex, close }
 }
 
 const serving = open => async context => {
@@ -72,13 +89,14 @@ const serving = open => async context => {
 
 export const pipedRequestsJob = {
   name: 'piped-requests',
-  title: 'HTTP requests of 5 lines from 50 clients, each piped into `writable()`',
+  title: 'Pipe small HTTP requests into `writable()`',
   unit: 'requests/s',
   warmUpMs: 1500,
   contenders: {
     'walrus-wal': serving(pipedIntoLog),
-    SQLite: serving(bufferedIntoSqlite(false)),
-    'SQLite batched by hand': serving(bufferedIntoSqlite(true)),
+    SQLite: serving(bufferedIntoSqlite(readLines, false)),
+    'SQLite batched by hand': serving(bufferedIntoSqlite(readLines, true)),
+    'SQLite batched, behind `pipeline()`': serving(bufferedIntoSqlite(pipeLines, true)),
   },
 }
 

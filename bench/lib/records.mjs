@@ -1,0 +1,14 @@
+// Real records from vega-datasets. Invented ones hide costs, such as that of a number with 17 digits.
+import { readFileSync } from 'node:fs'
+
+const read = file => JSON.parse(readFileSync(new URL(`../../node_modules/vega-datasets/data/${file}`, import.meta.url)))
+
+/**
+ * Returns a function from an index to one of 40,000 US flights of about 70 bytes. Every second one has its time of day as a
+ * computed double, such as 23.983333333333334.
+ */
+export function loadFlights() {
+  const [dated, timed] = ['flights-20k.json', 'flights-200k.json'].map(read)
+  const flights = dated.flatMap((flight, i) => [flight, timed[10 * i]])
+  return index => flights[index % flights.length]
+}
