@@ -8,6 +8,9 @@ import { deletedEntries, firstVersionOf, type LogState, type ModelEntry } from '
 /** The keys that workloads and fuzzer programs use. */
 export const KEYS = ['a', 'ab', 'ö"\n', 'k'.repeat(255)]
 
+/** The numbered producer of `importLines()`. Its checksum equals its sequence. */
+export const IMPORTER = 'importer'
+
 export function toModelEntry({
   index,
   term,
@@ -80,8 +83,13 @@ export async function checkBatchChecksums(wal: WalReader<string>): Promise<void>
   const { log } = internalsOf(wal)!
   const states = await log.keyIndex.query(() => [...log.keyIndex.producersAt(log.committedIndex).values()])
   for (const state of states) {
-    const expected = state.isEmpty ? undefined : batchChecksumOf(state)
-    assert.equal(state.batchChecksum, expected, `wrong checksum of ${state.id}@${state.sequence}`)
+    const isNumbered = state.id === IMPORTER
+    const expected = isNumbered ? Number(state.sequence) : state.isEmpty ? undefined : batchChecksumOf(state)
+    assert.equal(
+      isNumbered ? state.checksum : state.batchChecksum,
+      expected,
+      `wrong checksum of ${state.id}@${state.sequence}`,
+    )
   }
 }
 

@@ -3,7 +3,7 @@ import type { Entry, Wal, WalReader } from '../../../../src/index.js'
 import { turns } from '../determinism.js'
 import { Violation } from '../violation.js'
 import type { Ledger } from './ledger.js'
-import { KEYS, type Value, type World } from './world.js'
+import { KEYS, textOf, type Value, type World } from './world.js'
 
 export interface Read {
   /** The writer itself, or a follower. */
@@ -24,7 +24,14 @@ export async function read(wal: Wal<Value>, ledger: Ledger, world: World, { log,
   const request = { from, chunkMaxEntries: random.maybe(0.5, 1, 7), ...(key && { key }) }
   const seen = new Set<number>()
   let last: Entry<Value> | undefined
-  for await (const entry of way === 'tail' ? log.tail(request) : log.replay({ ...request, reverse: step < 0 })) {
+  const as = way === 'reverse' ? undefined : random.maybe(0.4, 'ndjson', 'sse')
+  const open = (): AsyncIterable<Entry<Value>> => {
+    // A feed ends normally when the log closes, even if it is behind, because its client resumes.
+    if (as === 'ndjson' || (as === 'sse' && way === 'replay'))
+      return parseLines(log.readable({ ...request, as, live: way === 'tail', highWaterMark: random.pick(500, 65_536) }))
+    return way === 'tail' ? log.tail(request) : log.replay({ ...request, reverse: step < 0 })
+  }
+  for await (const entry of open()) {
     // A key starts again at version 1 once all of its entries are deleted.
     const isNext = (previous: Entry<Value>) =>
       key ? entry.version === previous.version! + step || entry.version === 1 : entry.index === previous.index + step
@@ -41,4 +48,15 @@ export async function read(wal: Wal<Value>, ledger: Ledger, world: World, { log,
   for (let index = from; index <= to; index++)
     if (!seen.has(index) && (key === undefined || ledger.keys.get(index) === key))
       throw new Violation(`${by} ended without entry ${index}`)
+}
+
+/** A chunk of an export or a feed has whole lines. */
+async function* parseLines(stream: AsyncIterable<Buffer>): AsyncGenerator<Entry<Value>> {
+  for await (const chunk of stream)
+    for (const [json] of chunk.toString().matchAll(/\{"index".*/g)) {
+      const entry: Entry<Value> = JSON.parse(json)
+      const { id, length, text } = entry.data
+      if (text !== textOf(id, length)) throw new Violation(`the line of value ${id} has changed`)
+      yield entry
+    }
 }
