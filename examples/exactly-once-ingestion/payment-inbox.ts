@@ -1,12 +1,14 @@
 // An inbox that stores each message once, even if it is redelivered concurrently, out of order or after a crash.
 import { json, openWal, type Wal, WalError } from 'walrus-wal'
+import { z } from 'zod'
 
-type Payment = { id: string; cents: number }
+const schema = z.looseObject({ id: z.string(), cents: z.int() })
+type Payment = z.infer<typeof schema>
 
 // No retention: a duplicate is detected only while the original is in the log.
-export const openInbox = (directory: string) => openWal(directory, { encoding: json<Payment>() })
+export const openInbox = (directory: string) => openWal(directory, { encoding: json({ schema }) })
 
-/** Acknowledge the message if this resolves. If it rejects, the sender must retry. */
+/** Acknowledge the message if this resolves. Refuse it after WAL_INVALID_ENTRY. Otherwise, the sender must retry. */
 export async function receive(inbox: Wal<Payment>, payment: Payment): Promise<'stored' | 'duplicate'> {
   try {
     await inbox.append(payment, { key: payment.id, expectedVersion: 0 })

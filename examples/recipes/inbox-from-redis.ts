@@ -1,5 +1,5 @@
 // Feeds inbox.ts from a Redis consumer group, and stops at the first error. Create the group with
-// `XGROUP CREATE payments inbox 0 MKSTREAM`.
+// `XGROUP CREATE payments inbox 0 MKSTREAM`, and send a message with `XADD payments * json '{"cents":5}'`.
 //
 // Redis does not resend a pending entry by itself, so the loop claims those that have been idle for `idleMs`. Claiming one
 // too early only causes a duplicate, which the inbox drops.
@@ -28,7 +28,7 @@ export async function consume(redis: Redis, stream: string, consumer: string, id
     await Promise.all(
       entries.map(async ([id, fields]) => {
         // Automatic ids contain the time, so a re-created stream does not reuse them.
-        await receive(`${stream}/${id}`, fields)
+        await receive(`${stream}/${id}`, JSON.parse(fields[1]!))
         await redis.xack(stream, 'inbox', id)
       }),
     )

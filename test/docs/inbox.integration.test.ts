@@ -61,9 +61,9 @@ function createBridge(file: string, driver: string) {
       await killProcess(child)
       return output
     },
-    async read<T>() {
-      await using inbox = await openWal(join(cwd, 'inbox'), { encoding: json<T>() })
-      return (await inbox.replay().toArray()).map(({ data }) => data)
+    async read() {
+      await using inbox = await openWal(join(cwd, 'inbox'), { encoding: json<{ cents: number }>() })
+      return (await inbox.replay().toArray()).map(({ data }) => data.cents)
     },
   }
 }
@@ -93,7 +93,8 @@ async function setUpRedis() {
     const field = (name: string) => group![group!.indexOf(name) + 1]
     return field('pending') === 0 && field('last-delivered-id') === newestId
   }
-  const send = (numbers: number[]) => Promise.all(numbers.map(n => redis.xadd('payments', '*', 'n', n)))
+  const send = (numbers: number[]) =>
+    Promise.all(numbers.map(n => redis.xadd('payments', '*', 'json', `{"cents":${n}}`)))
   return { redis, send, isDone, bridge: createBridge('inbox-from-redis.ts', driver) }
 }
 
@@ -106,7 +107,7 @@ it('stores each entry of a Redis consumer group once across kills and XAUTOCLAIM
     await bridge.crash(round)
   }
   expect(await bridge.runUntil(isDone)).toContain('duplicate')
-  const stored = (await bridge.read<string[]>()).map(([, n]) => Number(n))
+  const stored = await bridge.read()
   expect(ascending(stored)).toEqual(range(1, KILLS * PER_ROUND))
   expect(stored, 'entries were redelivered after newer ones').not.toEqual(ascending(stored))
 })
@@ -124,7 +125,8 @@ it('stores each message of a JetStream durable consumer once across kills and a 
   onTestFinished(() => server.remove())
   const connection = await server.connect()
   const manager = await jetstreamManager(connection)
-  const send = (numbers: number[]) => Promise.all(numbers.map(n => jetstream(connection).publish('payments', `${n}`)))
+  const send = (numbers: number[]) =>
+    Promise.all(numbers.map(n => jetstream(connection).publish('payments', `{"cents":${n}}`)))
   async function createStream() {
     await manager.streams.add({ name: 'PAYMENTS', subjects: ['payments'] })
     // An hour, so that only the last run gets redeliveries.
@@ -152,7 +154,7 @@ it('stores each message of a JetStream durable consumer once across kills and a 
   await createStream()
   await send(roundOf(KILLS))
   await bridge.runUntil(isDone)
-  const stored = await bridge.read<number>()
+  const stored = await bridge.read()
   expect(ascending(stored)).toEqual(range(1, (KILLS + 1) * PER_ROUND))
   expect(stored, 'messages were redelivered after newer ones').not.toEqual(ascending(stored))
 })

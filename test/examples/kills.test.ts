@@ -73,6 +73,7 @@ it('payment-inbox stores each payment once if all are resent twice, concurrently
   const ids = range(1, 100).map(n => `payment-${n}`)
   const results = await Promise.all([...ids.toReversed(), ...ids].map(id => receive(inbox, { id, cents: 100 })))
   expect(results.filter(result => result === 'stored')).toHaveLength(70)
+  await expect(receive(inbox, { id: 'half', cents: 0.5 })).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY' })
   const stored = await inbox.replay().toArray()
   expect(stored.map(({ key }) => key).sort()).toEqual(ids.toSorted())
 })
