@@ -16,3 +16,12 @@ export function setOwner(fd: number, user: FileAccess['user']): void {
 export function ignoreUnsupported(error: NodeJS.ErrnoException): void {
   if (error.code !== 'EPERM' && error.code !== 'ENOTSUP' && error.code !== 'ENOSYS') throw error
 }
+
+/** Undefined on Windows, and on Deno without --allow-sys. */
+export function effectiveUid(): number | undefined {
+  try {
+    return process.geteuid?.()
+  } catch {
+    return undefined
+  }
+}
