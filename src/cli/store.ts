@@ -28,7 +28,7 @@ export function openStore(location: string, options: StoreOptions): ArchiveStore
   const { endpoint, region, virtualHost } = options
   if (bucket !== undefined) return s3({ bucket, prefix, endpoint, region, virtualHost })
   if (location.includes('://'))
-    throw new UsageError(`The archive must be s3://bucket/prefix or a directory, got '${location}'`)
+    throw new UsageError('The archive must be s3://bucket/prefix or a directory, not another kind of URL')
   rejectFlags(options, S3_FLAGS, 'requires an s3:// archive')
   return directoryStore(location)
 }
@@ -41,7 +41,8 @@ export async function isArchive(location: string): Promise<boolean> {
 export async function readKey({ keyFile }: StoreOptions): Promise<KeySource | undefined> {
   if (keyFile === undefined) return undefined
   const bytes = await readFile(keyFile).catch(error => {
-    throw new UsageError(`Cannot read --key-file: ${(error as Error).message}`)
+    // The message has the path, and a user may have passed the key in its place.
+    throw new UsageError(`Cannot read --key-file (${error.code}). Pass the path of a file that contains the key`)
   })
   const text = bytes.toString('latin1').trim()
   const key = /^[0-9a-f]{64}$/i.test(text) ? Buffer.from(text, 'hex') : bytes

@@ -49,3 +49,10 @@ export function parseJson(json: Buffer | string): unknown {
     return undefined
   }
 }
+
+/** An http or https URL without credentials or a query, which errors may therefore show. */
+export function isServerUrl(value: unknown): boolean {
+  if (!URL.canParse(value as string)) return false
+  const { protocol, username, password, search } = new URL(value as string)
+  return /^https?:$/.test(protocol) && username + password + search === ''
+}

@@ -62,6 +62,7 @@ export const sessionRules = {
 
 const connectionRule = {
   must: 'be a NATS connection, for example from @nats-io/transport-node',
+  isSecret: true as const,
   isType: (value: unknown) => ['request', 'subscribe', 'closed'].every(key => typeof Object(value)[key] === 'function'),
 }
 

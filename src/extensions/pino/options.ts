@@ -2,7 +2,7 @@ import type { Agent } from 'node:https'
 import type { SecureContextOptions } from 'node:tls'
 import { reasonOf } from '../../core/errors.js'
 import { maxBytesRule } from '../../core/options.js'
-import { checkOptions, invalidOption, optionsOf, rules, wrongType } from '../../core/validate.js'
+import { checkOptions, invalidOption, optionsOf, rules, secret } from '../../core/validate.js'
 import { builtin } from '../../util/builtins.js'
 import { checkEndpoint, type ForwardOptions, forwardRules } from '../http/forward.js'
 
@@ -60,8 +60,6 @@ export function resolveOptions(passed: PinoTransportOptions) {
   // pino and thread-stream add these. An application with `customLevels` gets `levels` without asking for it.
   const { pinoWillSendConfig, $context, levels, dedupe, ...own } = Object(passed)
   const options: PinoTransportOptions = own
-  // The message of the failed rule would show this string, which can be a private key.
-  if (typeof own.tls === 'string') throw wrongType("Option 'tls' must be an object with 'ca', 'cert' or 'key'")
   checkOptions('walrus-wal/pino', options, transportRules())
   checkEndpoint(options)
 
@@ -81,16 +79,29 @@ export function resolveOptions(passed: PinoTransportOptions) {
   return { directory, maxBytes, exitTimeoutMs, origin, forwarding }
 }
 
+/** A Buffer reaches the worker as a Uint8Array. */
+const pemText = (value: string | Uint8Array) => Buffer.from(value).toString()
+
+/** Node.js silently ignores a `ca` that is not PEM, such as a path. */
+const pemRule = secret({
+  must: 'be the contents of a PEM file, as a string or bytes',
+  isType: value => typeof value === 'string' || ArrayBuffer.isView(value),
+  isValid: value => pemText(value as string).includes('-----BEGIN '),
+})
+const pemsRule = secret({
+  must: pemRule.must,
+  isType: value => [value].flat().every(pemRule.isType),
+  isValid: value => [value].flat().every(pemRule.isValid!),
+})
+
 function transportRules() {
   const { url, headers, body, check, agent, compression, ...run } = forwardRules()
   const { chunkMaxBytes, chunkMaxEntries, handlerTimeoutMs, retry, maxAgeMs, lingerMs } = run
-  // agentFor() validates these, because the message of a failed rule would show the value.
-  const pem = { must: 'be PEM', isType: () => true }
   return {
     directory: { ...rules.directory, required: true as const },
     maxBytes: maxBytesRule,
     exitTimeoutMs: rules.waitTimeout,
-    tls: optionsOf({ ca: pem, cert: pem, key: pem }),
+    tls: optionsOf({ ca: pemsRule, cert: pemRule, key: pemRule }),
     ...{ url, headers, body, check, agent, compression },
     ...{ chunkMaxBytes, chunkMaxEntries, handlerTimeoutMs, retry, maxAgeMs, lingerMs },
   }
@@ -101,8 +112,8 @@ function agentFor({ ca, cert, key }: NonNullable<PinoTransportOptions['tls']>): 
     throw invalidOption("Options 'tls.cert' and 'tls.key' must be passed together")
 
   const certificates: SecureContextOptions = {
-    ...(ca !== undefined && { ca: [ca].flat().map(each => checkCertificates(pemText('ca', each))) }),
-    ...(cert !== undefined && { cert: pemText('cert', cert), key: pemText('key', key) }),
+    ...(ca !== undefined && { ca: [ca].flat().map(each => checkCertificates(pemText(each))) }),
+    ...(cert !== undefined && { cert: pemText(cert), key: pemText(key!) }),
   }
   try {
     builtin('tls').createSecureContext(certificates)
@@ -127,11 +138,4 @@ function checkCertificates(pem: string): string {
     }
   }
   return pem
-}
-
-/** A Buffer reaches the worker as a Uint8Array. Node.js silently ignores a `ca` that is not PEM, such as a path. */
-function pemText(name: string, value: unknown): string {
-  const text = ArrayBuffer.isView(value) ? Buffer.from(value as Uint8Array).toString() : value
-  if (typeof text === 'string' && text.includes('-----BEGIN ')) return text
-  throw invalidOption(`Option 'tls.${name}' must be the contents of a PEM file, as a string or bytes`)
 }

@@ -3,6 +3,7 @@ import type { S3Client, S3ServiceException } from '@aws-sdk/client-s3'
 import type { Logger } from '../../core/types/opening.js'
 import { checkOptions, invalidOption, type OptionRule, objectWith, rules, secret } from '../../core/validate.js'
 import { abortable } from '../../util/abort.js'
+import { isServerUrl } from '../../util/shape.js'
 import {
   type ArchiveStore,
   type StoreCallOptions,
@@ -54,12 +55,13 @@ const stringRule = (must: string, isValid: (value: string) => boolean): OptionRu
 })
 const optionRules = {
   bucket: {
-    ...stringRule('be a bucket name of 3 to 63 characters', value => /^[\w.-]{3,63}$/.test(value)),
+    // The CLI takes it from a URL, which may have credentials before it.
+    ...secret(stringRule('be a bucket name of 3 to 63 characters', value => /^[\w.-]{3,63}$/.test(value))),
     required: true as const,
   },
   prefix: stringRule("consist of '/'-separated parts of 1 to 199 bytes, without '.', '..' or backslashes", isPrefix),
   client: objectWith('send'),
-  endpoint: secret(stringRule('be an http or https URL', value => URL.canParse(value) && /^https?:/i.test(value))),
+  endpoint: secret(stringRule('be an http or https URL without credentials or a query', isServerUrl)),
   region: stringRule('be a region name', value => value !== ''),
   credentials: secret({
     must: 'be { accessKeyId, secretAccessKey, sessionToken? } or a function that returns it',
@@ -285,7 +287,8 @@ function toStoreError(call: string, cause: unknown): StoreError {
   const status = $metadata?.httpStatusCode
   const text = `${call} failed${status === undefined ? '' : ` with status ${status}`} (${name}: ${message})`
   return new StoreError(classify(status ?? 0, name), text, {
-    cause,
+    // The SDK copies every field of the response into its error, and S3 repeats the session token in some.
+    cause: status === undefined ? cause : Object.assign(new Error(message), { name, $metadata }),
     status,
     storeCode: status === undefined ? undefined : name,
   })

@@ -48,7 +48,7 @@ const PEM = '-----BEGIN CERTIFICATE-----'
 
 it('does not show a key that is passed as tls', async () => {
   const starting = transport({ directory: 'unused', url: 'https://127.0.0.1/', tls: PEM as never })
-  await expect(starting).rejects.toThrow(/^Option 'tls' must be an object(?!.*BEGIN)/)
+  await expect(starting).rejects.toThrow(/^Option 'tls' of walrus-wal\/pino must be an options object(?!.*BEGIN)/)
 })
 
 it('refuses a damaged certificate in tls.ca, also behind an intact one', async () => {
