@@ -1,6 +1,6 @@
 import type { LogBackend } from '../../core/backend.js'
 import { unsupported } from '../../core/capabilities.js'
-import { attachedSources, canAppend, internalsOf } from '../../core/internals.js'
+import { attachmentsOf, canAppend, internalsOf } from '../../core/internals.js'
 import type { Wal } from '../../core/types/log.js'
 import { checkArgument, checkOptions, oneOf, type RulesFor, rules } from '../../core/validate.js'
 import { closedError, onInterruption } from '../../streams/lifecycle.js'
@@ -95,13 +95,13 @@ export async function followFilesWith<In>(
   const scanner = new Scanner(folder, { log, options: { ...options }, settleMs, positions, clock, signal, notify })
   const offInterruption = onInterruption(log, error => stop.abort(error ?? closedError(log.name)))
   const offAbort = options.signal && onAbort(options.signal, () => stop.abort(aborted))
-  attachedSources(wal).add(scanner)
+  attachmentsOf(wal).add(scanner)
   try {
     await scanner.run()
   } catch (error) {
     if (error !== aborted) throw error
   } finally {
-    attachedSources(wal).delete(scanner)
+    attachmentsOf(wal).delete(scanner)
     offAbort?.()
     offInterruption()
     positions.release()

@@ -28,6 +28,8 @@ const MAX_ATTEMPTS = 4
 const MAX_HEALTH_REASONS = 5
 
 export class Scanner {
+  /** See `Attachment`. */
+  readonly kind = 'files'
   readonly #root: string
   readonly #context: Context
   readonly #inventory: Inventory

@@ -1,17 +1,18 @@
 import { health } from '../../api/health.js'
 import { logClosed, reasonOf, WalError } from '../../core/errors.js'
-import { type AttachedStateStore, attachedStateStores, type ChangelogInfo, internalsOf } from '../../core/internals.js'
+import { attachmentsOf, internalsOf } from '../../core/internals.js'
 import type { HealthReport, ReadableWal } from '../../core/types/log.js'
 import { show } from '../../core/validate.js'
 import { onAbort } from '../../util/abort.js'
 import { deferred } from '../../util/waiters.js'
+import { type AttachedStateStore, attachedStateStores, loneChangelogWarning } from './attachment.js'
 import { type Changelog, changedByOthers } from './changelog.js'
 import type { Output } from './output.js'
 import type { StoreLog } from './store-log.js'
 
 /** Claims the logs of a store and watches them. It knows whether the store has failed, and reports that to health(). */
 export class Supervisor implements AttachedStateStore {
-  /** See `ChangelogInfo`. */
+  readonly kind = 'state store'
   compactedAt: number | undefined
   readonly #changelog: Changelog
   readonly #logs: readonly StoreLog[]
@@ -51,9 +52,13 @@ export class Supervisor implements AttachedStateStore {
     return this.#logs.some(({ wal }) => wal.directory === other.directory && idOf(wal) === idOf(other))
   }
 
-  describeChangelog(wal: object): ChangelogInfo | undefined {
-    if (wal !== this.#changelog.wal) return undefined
-    return { hasOutput: this.#logs.length > 1, compactedAt: this.compactedAt }
+  isChangelog(wal: object): boolean {
+    return wal === this.#changelog.wal
+  }
+
+  backupWarnings(wal: object): string[] {
+    const hasOutput = this.#logs.length > 1
+    return hasOutput && this.isChangelog(wal) ? [loneChangelogWarning(this.#changelog.log.name)] : []
   }
 
   /** A store serves from the end of its recovery until close() is called. */
@@ -65,7 +70,7 @@ export class Supervisor implements AttachedStateStore {
   /** Lets another store use the logs. */
   release(): void {
     for (const cleanup of this.#cleanups) cleanup()
-    for (const wal of this.#attached) attachedStateStores(wal).delete(this)
+    for (const wal of this.#attached) attachmentsOf(wal).delete(this)
   }
 
   // ---- space
@@ -154,7 +159,7 @@ export class Supervisor implements AttachedStateStore {
     for (const known of this.#attached)
       if (known.status === 'closed' && !this.writesTo(known)) this.#attached.delete(known)
     this.#attached.add(wal)
-    attachedStateStores(wal).add(this)
+    attachmentsOf(wal).add(this)
   }
 
   problems(wal: object): string[] {
@@ -183,7 +188,7 @@ function idOf(wal: object): string {
 
 /** A log has one writer, so every store that could write to it is attached to this object. */
 function assertUnclaimed(wal: ReadableWal<unknown>): void {
-  if (![...attachedStateStores(wal)].some(store => store.writesTo(wal))) return
+  if (!attachedStateStores(wal).some(store => store.writesTo(wal))) return
   const message = `Another state store writes to ${wal.directory}. Close it first, or give each store its own changelog and output.`
   throw new WalError('WAL_LOCKED', message)
 }
