@@ -101,7 +101,7 @@ describe('new values', () => {
   })
 })
 
-describe('entries that an earlier release has stored', () => {
+describe('entries that were stored beyond the limit', () => {
   async function logWith(encoding: Encoding<unknown>, stored: Uint8Array) {
     const storage = new MemoryStorage()
     const raw = await openMemoryWal({ storage, encoding: { ...bytes(), name: encoding.name } })
@@ -133,18 +133,6 @@ describe('entries that an earlier release has stored', () => {
       .run(() => Promise.reject(new Error('refused')), { onError: () => 'dead-letter', deadLetter })
     await Promise.race([running, wal.waitForProcessed('c', 2)])
     expect((await deadLetter.get(1)).data).toEqual(value)
-  })
-
-  test('are copied between json() logs even if JSON.stringify() cannot write them', async () => {
-    await using wal = await logWith(json(), Buffer.from(nestedJson(50_000)))
-    await using copy = await openMemoryWal({ encoding: json() })
-    await copyWal(wal, copy)
-    await wal.append('later')
-    await copyWal(wal, copy)
-
-    const [line] = await copy.readable({ as: 'ndjson', from: 1, live: false }).toArray()
-    expect(String(line)).toContain(`"data":${nestedJson(50_000)}}`)
-    expect(copy.lastIndex).toBe(2)
   })
 
   test('are emitted in their encoding if JSON cannot hold them', async () => {

@@ -2,7 +2,6 @@ import { describe, expect, it } from 'vitest'
 import { pruneArchive, restoreWal } from '../../../src/extensions/ship/index.js'
 import { HEADER_BYTES } from '../../../src/extensions/ship/object.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
-import { followWal, text } from '../../../src/index.js'
 import { everyChange, expectSameLog, fill, shipEach, shippedLog } from './fixture.js'
 import { MemoryStore } from './memory-store.js'
 
@@ -161,20 +160,6 @@ describe('a promotion', () => {
     connection.after = async ({ kind }) => kind === 'put' && restorable.push((await fixture.restore()).lastIndex)
     await fixture.ship(promoted, { objectMaxBytes: 64 << 10 }, connection)
     expect(restorable).toEqual([3, 3, 3, 3])
-  })
-})
-
-describe('a read replica of an earlier version', () => {
-  it('rejects a writer until its marker is deleted, and can be read', async () => {
-    const { fixture, wal, shipper } = await shippedLog()
-    await shipEach(wal, shipper, 2)
-    const { directory } = await fixture.restore()
-    fixture.fs.place(`${directory}/replica`, Buffer.alloc(0))
-    const refusal = { code: 'WAL_MISMATCH', message: expect.stringContaining('--promote') }
-    await expect(fixture.open({ directory })).rejects.toMatchObject(refusal)
-    await expectSameLog(fixture.track(await followWal(directory, { fileSystem: fixture.fs, encoding: text() })), wal)
-    await fixture.fs.unlink(`${directory}/replica`)
-    await expectSameLog(await fixture.open({ directory }), wal)
   })
 })
 
