@@ -18,7 +18,7 @@ for await (const { index, data } of wal.replay({ key: 'kitchen', reverse: true }
   console.log(index, data.celsius) // 2 21, 1 18
 }
 
-// To continue in a later run, store a position. Unlike an index, it is refused if a restore has replaced its entry.
+// To continue after a restart, store a position. Unlike an index, it is refused if a restore has replaced its entry.
 const position = await wal.entryId(noon)
 console.log('After the position:')
 for await (const { index, key } of wal.replay({ from: { position } })) {

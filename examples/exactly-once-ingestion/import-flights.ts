@@ -6,7 +6,7 @@ import { type Flight, flights } from '../support/flights.js'
 
 const wal = await openWal('data/imported-flights', { encoding: json<Flight>() })
 
-// The log records how many flights this producer has stored, so each run must yield the same flights in the same order.
+// The log records how many flights this producer has stored, so every import must yield the same flights in the same order.
 // Give another file another id.
 const source = Readable.from(flights).map((flight: Flight) => ({ key: flight.origin, data: flight }))
 const sink = wal.writable({ input: 'entry', producer: { id: 'flights-2001' } })

@@ -8,7 +8,7 @@ import { openWal } from 'walrus-wal'
 
 const [broker = 'localhost:9092', topic = 'orders', directory = topic] = process.argv.slice(2)
 await using wal = await openWal(directory)
-// The log holds the offsets. A new group for each run gets all partitions without waiting for a killed member.
+// The log holds the offsets. A new group for each start gets all partitions without waiting for a killed member.
 const consumer = new Consumer({ clientId: 'walrus', groupId: `walrus-${randomUUID()}`, bootstrapBrokers: [broker] })
 
 // Offsets count per partition, and start over in a re-created topic, which has a new id.

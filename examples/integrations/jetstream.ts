@@ -11,7 +11,7 @@ export async function importFlights(source: Iterable<Flight> | AsyncIterable<Fli
   const connection = await connect({ servers, ...failover })
   try {
     await using wal = await openJetStreamWal(connection, 'flights', { encoding: json<Flight>(), durability: 'disk' })
-    // With a producer id, a second run skips what is already stored.
+    // With a producer id, a second import skips what is already stored.
     const sink = wal.writable({ producer: { id: 'flights-2001' } })
     // If the leader is lost, the pipeline waits for the election and then continues without an error.
     await pipeline(source, sink)

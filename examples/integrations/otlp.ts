@@ -1,4 +1,4 @@
-// Exports OpenTelemetry spans through a disk buffer. If the Collector is down, the next run sends them.
+// Exports OpenTelemetry spans through a disk buffer. If the Collector is down, they are sent at the next start.
 import { DiagConsoleLogger, DiagLogLevel, diag } from '@opentelemetry/api'
 import { ProtobufTraceSerializer } from '@opentelemetry/otlp-transformer'
 import { BasicTracerProvider, BatchSpanProcessor } from '@opentelemetry/sdk-trace-base'

@@ -1,4 +1,4 @@
-// Edits a Yjs document that is stored in a log. Each run adds a line. The store is in yjs-store.ts.
+// Edits a Yjs document that is stored in a log. Each start adds a line. The store is in yjs-store.ts.
 import * as Y from 'yjs'
 import { openDocuments } from './yjs-store.js'
 

@@ -85,7 +85,7 @@ export async function openFollower(directory: string, startIndex = 1) {
 }
 
 // Usage
-// Each run plays a new node, whose entries up to 100 are in a snapshot. A real node must always reopen its directory.
+// Each start plays a new node, whose entries up to 100 are in a snapshot. A real node must always reopen its directory.
 const follower = await openFollower(`${mkdtempSync('raft-')}/log`, 101)
 
 const one = { term: 1, previous: { index: 100, term: 1 }, entries: [{ data: 'x = 1', term: 1 }] }

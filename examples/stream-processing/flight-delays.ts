@@ -1,5 +1,5 @@
 // Computes alerts, daily windows, sessions and a join while 20,000 real flights arrive. Kill it at any time and start
-// it again: it stores the same results as a run that was never interrupted.
+// it again: it stores the same results as if it had never been interrupted.
 import { readFileSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
@@ -61,7 +61,7 @@ const running = Promise.all([
   joined.store.process(weather, 'join-weather', joinWeather),
 ])
 
-// With a producer id, a second run skips what the first has stored.
+// With a producer id, a second import skips what the first has stored.
 await Promise.all([
   pipeline(Readable.from(departures), flights.writable({ producer: { id: 'flights-2001' } })),
   pipeline(Readable.from(reports), weather.writable({ producer: { id: 'weather-2001' } })),

@@ -1,4 +1,4 @@
-// Session windows on unordered input. A session is a run of an airport's flights that are at most GAP apart.
+// Session windows on unordered input. A session is a series of an airport's flights that are at most GAP apart.
 // A flight that arrives out of order can extend a session at either end, or join two of them.
 import type { Entry } from 'walrus-wal'
 import type { StateTransaction } from 'walrus-wal/state-store'
