@@ -25,7 +25,7 @@ await sellForADay(['bread', 'jam'])
 
 // A crash can lose a 'rotate' event, so list the segments if you need all of them.
 // With retention, also hold them until you are done: see docs/guides/streams.md#rotation.
-for (const { sealed, firstIndex, lastIndex } of await wal.segments()) {
+for (const { sealed, firstIndex, lastIndex } of wal.segments()) {
   if (sealed) console.log(`segment ${firstIndex}-${lastIndex}`) // segment 1-3, segment 4-5
 }
 await wal.close()
