@@ -191,7 +191,7 @@ export const INPUTS = namesOf(FORMS).flatMap(form => {
   }).filter(({ history, producer, bad, onInvalid }) => {
     if (history === 'new') return true
     if (history === 'lacks a sequence')
-      return producer !== 'none' && producer !== 'numbered' && ['', '5,6'].includes(bad.join())
+      return producer !== 'none' && producer !== 'numbered' && ['', '2', '5,6'].includes(bad.join())
     return producer !== 'none' && (!(bad[0]! <= RESUMED_AFTER) || (onInvalid === 'skips' && form !== 'entries'))
   })
 })
