@@ -149,7 +149,10 @@ class Generator {
     if (this.#theme === 'crowd')
       return [{ at: 0, do: 'write', via: 'batch', count: 330, everyMs: 100, bytes: 20, keys, seed: random.below(1e6) }]
 
-    const methods = ['append' as const, ...random.some(this.#density, 'batch', 'producer', 'command', 'stream')]
+    const methods = [
+      'append' as const,
+      ...random.some(this.#density, 'batch', 'producer', 'command', 'stream', 'import'),
+    ]
     const hasDeletions = this.#theme === 'erasure' || random.chance(this.#density)
     return Array.from({ length: random.pick(1, 2, 2) }, (_, position) => {
       const isSteady = position === 0 && (this.#theme === 'traits' || random.chance(0.6))

@@ -51,7 +51,7 @@ export interface ConsumerPlan {
 }
 
 export interface Write {
-  via: 'append' | 'batch' | 'producer' | 'command' | 'stream'
+  via: 'append' | 'batch' | 'producer' | 'command' | 'stream' | 'import'
   count: number
   /** 0 writes in bursts. */
   everyMs: number
