@@ -22,6 +22,8 @@ export type StoredMessage = Pick<StoredMsg, 'seq' | 'data'>
 
 const BATCH_READ_BYTES = 1 << 20
 const BATCH_READ_MESSAGES = 1000
+/** A write gets one `requestTimeoutMs` for this much. A large batch that timed out early would be sent again in full. */
+const BYTES_PER_TIMEOUT = 4 << 20
 
 /** Which messages a leader has deleted, according to one response. */
 export interface Deletions {
@@ -146,7 +148,9 @@ export class LogStream {
    */
   async publish(messages: readonly Uint8Array[], lastSeq: number, controlSeq?: number): Promise<void> {
     const subject = controlSeq === undefined ? this.subjects.entries : this.subjects.control
-    const { connection, requestTimeoutMs: timeout } = this.session
+    const { connection, requestTimeoutMs, timeoutMs } = this.session
+    const bytes = messages.reduce((sum, { length }) => sum + length, 0)
+    const timeout = Math.min(timeoutMs, requestTimeoutMs * Math.ceil(bytes / BYTES_PER_TIMEOUT))
     const batchId = messages.length > 1 ? randomBytes(8).toString('hex') : undefined
     const responses = messages.map((data, i) => {
       const fields = headers()

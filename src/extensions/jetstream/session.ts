@@ -36,7 +36,7 @@ export interface JetStreamOptions {
    */
   timeoutMs?: number | undefined
   /**
-   * Milliseconds to wait for one response before retrying.
+   * Milliseconds to wait for one response before retrying. A write gets this long for every 4 MiB.
    * @defaultValue 2000
    */
   requestTimeoutMs?: number | undefined

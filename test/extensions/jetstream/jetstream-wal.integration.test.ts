@@ -1,7 +1,7 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { jetstreamManager } from '@nats-io/jetstream'
-import { afterAll, describe, expect, it, onTestFinished } from 'vitest'
+import { afterAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { json, text } from '../../../src/codec/encodings/encoding.js'
 import { structured } from '../../../src/codec/encodings/structured.js'
 import { copyWal } from '../../../src/extensions/admin/copy.js'
@@ -68,7 +68,11 @@ describe('openJetStreamWal()', () => {
     const name = uniqueName()
     const wal = await open(name)
     const data = range(1, 30).map(n => `${n}`.padEnd(1 << 20, 'x'))
+    const request = vi.spyOn(nats.nc, 'request')
     expect(await wal.appendBatch(data)).toEqual({ firstIndex: 1, lastIndex: 30, count: 30 })
+    const [, , options] = request.mock.calls.find(([subject]) => subject.startsWith(`wal.${name}.log`))!
+    request.mockRestore()
+    expect(options?.timeout).toBe(8 * 2000)
     await wal.append('latest')
     const info = await (await jetstreamManager(nats.nc)).streams.info(`WAL_${name}`)
     expect(info.state.messages).toBeGreaterThan(4)
