@@ -5,7 +5,7 @@ const read = file => JSON.parse(readFileSync(new URL(`../../node_modules/vega-da
 
 /**
  * Returns a function from an index to one of 40,000 US flights of about 70 bytes. Every second one has its time of day as a
- * computed double, such as 23.983333333333334.
+ * computed double. Two in three of those are long, such as 23.983333333333334.
  */
 export function loadFlights() {
   const [dated, timed] = ['flights-20k.json', 'flights-200k.json'].map(read)
