@@ -64,6 +64,18 @@ it.each(calls)('shows no secret in the error about %s', async (name, call) => {
   expect(shown).not.toContain(SECRET.slice(0, 16))
 })
 
+it.each([`user:${SECRET}@localhost`, `http://user:${SECRET}/@localhost`])(
+  'shows no password of an invalid AWS_ENDPOINT_URL %#',
+  async endpoint => {
+    vi.stubEnv('AWS_ENDPOINT_URL', endpoint)
+    onTestFinished(() => void vi.unstubAllEnvs())
+    const credentials = { accessKeyId: 'a', secretAccessKey: 'b' }
+    const shown = inspect(await rejection(s3({ bucket: 'backups', credentials }).get('a')), { depth: null })
+    expect(shown).toContain('AWS_ENDPOINT_URL')
+    expect(shown).not.toContain(SECRET)
+  },
+)
+
 it('shows no session token that S3 repeats in its refusal', async () => {
   const server = createServer((request, response) => {
     const token = request.headers['x-amz-security-token']

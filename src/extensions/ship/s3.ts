@@ -221,6 +221,9 @@ class S3Store implements ArchiveStore {
     if (client !== undefined) return client as S3Client
 
     const customEndpoint = endpoint ?? process.env['AWS_ENDPOINT_URL_S3'] ?? process.env['AWS_ENDPOINT_URL']
+    // The SDK's error would quote it, with any password.
+    if (customEndpoint && !(/^https?:/i.test(customEndpoint) && URL.canParse(customEndpoint)))
+      throw new StoreError('misconfigured', 'AWS_ENDPOINT_URL_S3 or AWS_ENDPOINT_URL is not an http or https URL')
     const provider = async () => {
       const { accessKeyId, secretAccessKey, sessionToken, expiration } =
         typeof credentials === 'function' ? await credentials() : credentials!
