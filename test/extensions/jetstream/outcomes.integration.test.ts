@@ -1,8 +1,9 @@
+import type { StreamInfo } from '@nats-io/jetstream'
 import { PermissionViolationError } from '@nats-io/nats-core'
 import { expect, it } from 'vitest'
 import { walError } from '../../helpers/waiting.js'
 import { intercept, jsonResponse, NO_MESSAGE } from './connections.js'
-import { openWriter, storedData, uniqueName } from './helpers.js'
+import { noPeriodicCheck, openWriter, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
@@ -20,6 +21,26 @@ it.each([1, 2, 3])('confirms an unacknowledged append although leader read %i fa
   expect(await (await openWriter(connection, name)).append('a')).toBe(1)
   expect(reads).toBeGreaterThanOrEqual(failing)
   expect(await storedData(nats.nc, name)).toEqual(['a'])
+})
+
+it('confirms an unacknowledged batch that a single server was still storing when it was asked', async () => {
+  const name = uniqueName()
+  let infos = -Infinity
+  const connection = intercept(nats.nc, async (subject, send) => {
+    const response = await send()
+    if (subject.includes('.log@') && response.data.length > 0) {
+      infos = 0
+      throw new Error('timeout')
+    }
+    if (!subject.includes('.STREAM.INFO.') || ++infos !== 1) return response
+    const info = response.json<StreamInfo>()
+    return jsonResponse({ ...info, state: { ...info.state, last_seq: info.state.last_seq - 1 } })
+  })
+  const wal = await openWriter(connection, name, noPeriodicCheck)
+  const data = ['a', 'b', 'c'].map(letter => letter.repeat(nats.nc.info!.max_payload / 2))
+  expect(await wal.appendBatch(data)).toMatchObject({ firstIndex: 1, lastIndex: 3 })
+  expect(infos).toBeGreaterThan(0)
+  expect(await storedData(nats.nc, name)).toEqual(data)
 })
 
 it.each(['publish', 'subscription'] as const)(
