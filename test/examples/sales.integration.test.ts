@@ -29,7 +29,7 @@ it.runIf(CAN_STRIP_TYPES)('answers /live and /totals as a standby, and takes upl
   })
   onTestFinished(() => killProcess(child))
   const send = (path: string, init?: RequestInit) => fetch(`http://127.0.0.1:${port}${path}`, init)
-  const upload = () => send(`/uploads/${Date.now()}-a`, { method: 'PUT', body: '{"item":"tea"}\n' })
+  const upload = () => send('/uploads/a', { method: 'PUT', body: '{"item":"tea"}\n' })
   const statuses = async () => [await send('/live'), await send('/health'), await upload()].map(({ status }) => status)
 
   await eventually(() => succeeds(send('/totals')))
@@ -42,10 +42,10 @@ it.runIf(CAN_STRIP_TYPES)('answers /live and /totals as a standby, and takes upl
   expect(await statuses()).toEqual([200, 200, 200])
 })
 
-it.runIf(CAN_STRIP_TYPES)('forgets an upload id only after its retries are refused, and keeps fixed ids', async () => {
+it.runIf(CAN_STRIP_TYPES)('forgets an upload id only after the retry period, and keeps fixed ids', async () => {
   const { server, nc: connection } = await startServer()
   const imported = await openJetStreamWal(connection, 'sales', { encoding: json() })
-  await imported.append({ item: 'milk' }, { producer: { id: '1000000000000-import', sequence: 1 } })
+  await imported.append({ item: 'milk' }, { producer: { id: 'import@1', sequence: 1 } })
   await imported.close()
 
   const port = await freePort()
@@ -57,27 +57,22 @@ it.runIf(CAN_STRIP_TYPES)('forgets an upload id only after its retries are refus
   const send = (path: string, init?: RequestInit) => fetch(`http://127.0.0.1:${port}${path}`, init)
   const upload = async (id: string, body = '{"item":"tea"}\n') =>
     (await send(`/uploads/${id}`, { method: 'PUT', body })).status
-  async function moveClock(minutes: number): Promise<number> {
+  async function moveClock(minutes: number): Promise<void> {
     child.send(minutes * MINUTE)
     await once(child, 'message')
-    return Date.now() + minutes * MINUTE
   }
   await eventually(() => succeeds(send('/health')))
   await eventually(() => succeeds(send('/totals')))
 
-  const start = Date.now()
-  expect(await upload('no-time')).toBe(400)
-  expect(await upload(`${start + 90 * MINUTE}-future`)).toBe(410)
   for (const item of [{}, 'x'.repeat(201)])
-    expect(await upload(`${start}-bad`, `${JSON.stringify({ item })}\n`)).toBe(400)
+    expect(await upload('bad', `${JSON.stringify({ item })}\n`)).toBe(400)
   for (const round of range(1, 31))
-    expect(new Set(await Promise.all(range(1, 33).map(n => upload(`${start}-${round}-${n}`))))).toEqual(new Set([200]))
+    expect(new Set(await Promise.all(range(1, 33).map(n => upload(`${round}-${n}`))))).toEqual(new Set([200]))
 
-  const retryAndNew = async (now: number) => [await upload(`${start}-1-1`), await upload(`${now}-new`)]
-  expect(await retryAndNew(await moveClock(30))).toEqual([200, 429])
-  expect(await retryAndNew(await moveClock(90))).toEqual([410, 429])
-  const later = await moveClock(150)
-  expect(await retryAndNew(later)).toEqual([410, 200])
+  await moveClock(90)
+  expect([await upload('1-1'), await upload('new')]).toEqual([200, 429])
+  await moveClock(150)
+  expect(await upload('new')).toBe(200)
   expect(Object(await (await send('/totals')).json()).rxjs).toEqual([
     ['milk', 1],
     ['tea', 1024],
@@ -85,6 +80,6 @@ it.runIf(CAN_STRIP_TYPES)('forgets an upload id only after its retries are refus
 
   await killProcess(child)
   const wal = await openJetStreamWal(connection, 'sales', { encoding: json(), takeOver: true })
-  expect((await wal.producers()).map(({ id }) => id)).toEqual(['1000000000000-import', `upload/${later}-new`])
+  expect((await wal.producers()).map(({ id }) => id)).toEqual(['import@1', expect.stringMatching(/^upload\/new@/)])
   await wal.close()
 })
