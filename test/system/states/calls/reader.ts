@@ -227,9 +227,11 @@ export const READS = {
   stats: (_, log) => check(log.stats().pendingEntries === log.lastIndex - log.committedIndex, 'miscount the backlog'),
   consumers: (_, log) => check(!log.consumers().some(({ active }) => active), 'lists an active consumer'),
   health: (_, log) => check(log.status !== 'failed' || !health(log).ok, 'passes a failed log'),
-  async verify({ disk }, log) {
+  async verify({ disk, causes }, log) {
     const { ok, findings } = await log.verify()
-    check(ok || disk.failures.length > 0, `found ${findings[0]?.message}`)
+    // A file that keeps giving EIO is damaged as far as verify() can tell.
+    const isUnreadable = causes.has('WAL_IO') && findings.some(({ message }) => message.includes('(EIO)'))
+    check(ok || disk.failures.length > 0 || isUnreadable, `found ${findings[0]?.message}`)
   },
 } satisfies Rows<Reader>
 
