@@ -1,8 +1,11 @@
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { shipperName } from '../../src/core/shipper-name.js'
 import { directoryStore, shipWal } from '../../src/extensions/ship/index.js'
+import { nodeFileSystem } from '../../src/file-system/node.js'
 import { openWal, text } from '../../src/index.js'
+import { withOverrides } from '../../src/util/overrides.js'
+import { badInode, badSector } from '../helpers/bad-sector.js'
 import { useWorkingDirectory, walrus } from './in-process.js'
 
 useWorkingDirectory()
@@ -22,6 +25,28 @@ async function createLog(): Promise<() => void> {
   const at = readFileSync(path).indexOf('second')
   return () => zero(path, at, at + 1)
 }
+
+describe('verify beside a busy writer', () => {
+  it.each(['binary', 'ndjson'] as const)('does not take a new %s commit for damage', async format => {
+    const wal = await openWal('log', { encoding: text(), format })
+    await wal.append('first')
+    const { path } = wal.segments()[0]!
+    const { open } = nodeFileSystem
+    const spy = vi.spyOn(nodeFileSystem, 'open').mockImplementation(async (...request) => {
+      const file = await open.apply(nodeFileSystem, request)
+      if (file.path !== path) return file
+      return withOverrides(file, {
+        async read(...range) {
+          if (wal.lastIndex < 30) for (const data of ['one', 'two']) await wal.append(data)
+          return file.read(...range)
+        },
+      })
+    })
+    const { out } = await walrus('verify log').finally(() => spy.mockRestore())
+    await wal.close()
+    expect(out).toContain('log: intact')
+  })
+})
 
 describe('the advice for a damaged log', () => {
   it('names the archive before a repair', async () => {
@@ -59,15 +84,41 @@ describe('the advice for a damaged log', () => {
     expect(await walrus('verify log')).toMatchObject({ status: 0 })
   })
 
-  it("is a restart for a shipper's checkpoint, because a seek could release unshipped entries", async () => {
+  it('is a seek for a checkpoint that gives EIO', async () => {
     await createLog()
-    zero(`log/consumers/${shipperName(directoryStore('archive').name)}`, 0, 8192)
-    expect((await walrus('verify log')).out).toMatch(/needs no repair.*Restart/)
-    const wal = await openWal('log', { encoding: text() })
-    await (await shipWal(wal, directoryStore('archive'))).close()
-    await wal.close()
+    onTestFinished(badSector('log/consumers/mailer', 0))
+    expect((await walrus('verify log')).out).toMatch(/needs no repair.*consumers seek/)
+    expect(await walrus('consumers seek log mailer 2')).toMatchObject({ status: 0 })
     expect(await walrus('verify log')).toMatchObject({ status: 0 })
   })
+
+  it('is a repair for a segment that cannot be opened, which reports its entries', async () => {
+    const wal = await openWal('log', { encoding: text() })
+    await wal.appendBatch(['first', 'second'])
+    const { path } = (await wal.rotate())!
+    await wal.append('third')
+    await wal.close()
+    onTestFinished(badInode(path))
+    expect((await walrus('verify log')).out).toContain('walrus-wal repair')
+    const out = expect.stringContaining('salvage keeps 1 entry and loses 2')
+    expect(await walrus('repair log --strategy salvage --yes')).toMatchObject({ status: 0, out })
+  })
+
+  it.each<[string, (path: string) => void]>([
+    ['is zeroed', path => zero(path, 0, 8192)],
+    ['gives EIO', path => onTestFinished(badSector(path, 0))],
+  ])(
+    "is a restart for a shipper's checkpoint that %s, because a seek could release unshipped entries",
+    async (_, damage) => {
+      await createLog()
+      damage(`log/consumers/${shipperName(directoryStore('archive').name)}`)
+      expect((await walrus('verify log')).out).toMatch(/needs no repair.*Restart/)
+      const wal = await openWal('log', { encoding: text() })
+      await (await shipWal(wal, directoryStore('archive'))).close()
+      await wal.close()
+      expect(await walrus('verify log')).toMatchObject({ status: 0 })
+    },
+  )
 
   it('is a restart for one bad slot of the manifest, which mends it', async () => {
     await createLog()

@@ -1,4 +1,5 @@
 import { statSync } from 'node:fs'
+import { resolve } from 'node:path'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { File } from '../../src/file-system/types.js'
 import { withOverrides } from '../../src/util/overrides.js'
@@ -39,4 +40,18 @@ export function badSector(path: string, offset: number): () => void {
     if (position + length <= start || position >= start + BLOCK || file.identify!().inode !== ino) return length
     return direct || position >= start ? -1 : start - position
   })
+}
+
+/** Makes every open and stat of a file fail with EIO, as a damaged inode does. Returns a function that ends that. */
+export function badInode(path: string): () => void {
+  const { open, openSync, stat } = nodeFileSystem
+  const bad = resolve(path)
+  const check = (path: string, syscall: string) => {
+    if (path === bad) throw Object.assign(new Error(`EIO: i/o error, ${syscall}`), { code: 'EIO', errno: -5, syscall })
+    return path
+  }
+  nodeFileSystem.open = async (path, ...rest) => open.call(nodeFileSystem, check(path, 'open'), ...rest)
+  nodeFileSystem.openSync = (path, mode) => openSync.call(nodeFileSystem, check(path, 'open'), mode)
+  nodeFileSystem.stat = async path => stat.call(nodeFileSystem, check(path, 'lstat'))
+  return () => void Object.assign(nodeFileSystem, { open, openSync, stat })
 }

@@ -1,9 +1,12 @@
+import { once } from 'node:events'
 import { cpSync, mkdirSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
-import { beforeEach, describe, expect, it, onTestFinished } from 'vitest'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
+import { beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { directoryStore, shipWal } from '../../../src/extensions/ship/index.js'
 import { openWal, text, type WalOptions } from '../../../src/index.js'
 import { fileContents, useWorkingDirectory, walrus } from '../../cli/in-process.js'
-import { BLOCK, badSector, failReads } from '../../helpers/bad-sector.js'
+import { BLOCK, badInode, badSector, failReads } from '../../helpers/bad-sector.js'
 
 useWorkingDirectory()
 beforeEach(() => mkdirSync('archive'))
@@ -32,6 +35,18 @@ async function appendUpTo(lastIndex: number, { ship = false, ...options }: WalOp
   await wal.close()
 }
 
+/** Leaves a crashed log of 115 entries, whose watermark and archive end at 100. */
+async function losePower() {
+  await appendUpTo(100, { ship: true })
+  const wal = await openWal('log', { encoding: text() })
+  cpSync('log', 'crashed', { recursive: true })
+  for (let index = 101; index <= 115; index++) await wal.append(entry(index))
+  cpSync(segment(-1), segment(-1).replace('log', 'crashed'))
+  await wal.close()
+  rmSync('log', { recursive: true })
+  cpSync('crashed', 'log', { recursive: true })
+}
+
 async function restored(): Promise<string[]> {
   expect(await walrus('restore archive restored --promote')).toMatchObject({ status: 0 })
   const wal = await openWal('restored', { encoding: text() })
@@ -54,6 +69,8 @@ describe('ship --once of a damaged log', () => {
     ['EIO in a header', () => unreadable(segment(1), 0)],
     ['EIO in the header of the newest segment', () => unreadable(segment(-1), 0)],
     ['EIO in a shipped block', () => unreadable(segment(-1), BLOCK)],
+    ['a segment that cannot be opened', () => onTestFinished(badInode(segment(1)))],
+    ['a watermark that cannot be opened', () => onTestFinished(badInode('log/watermark'))],
     ['EIO in a slot of the manifest', () => unreadable('log/manifest', 0)],
     ['EIO in the watermark', () => unreadable('log/watermark', BLOCK)],
   ])('ships the rest past %s, and changes no file of the log', async (_, damage) => {
@@ -109,15 +126,23 @@ describe('ship --once of a damaged log', () => {
     expect(await restored()).toEqual(entries(100))
   })
 
+  it('does not advise itself for a header that was never shipped', async () => {
+    await appendUpTo(70, { ship: true })
+    await appendUpTo(90)
+    zeroHeader(-1)
+    const { err } = await walrus('ship log archive --once')
+    expect(err).toContain('A restore would lose every entry after 70')
+    expect(err).not.toContain('ship --once')
+  })
+
+  it('warns if a bad block hides the end of a crashed log', async () => {
+    await losePower()
+    unreadable(segment(-1), offsetOf(-1, 115) + 499)
+    expect((await walrus('ship log archive --once')).err).toMatch(/If the log had entries from 11\d on, they are lost/)
+  })
+
   it('fails for damage after a watermark that power loss has set back', async () => {
-    await appendUpTo(100, { ship: true })
-    const wal = await openWal('log', { encoding: text() })
-    cpSync('log', 'crashed', { recursive: true })
-    for (let index = 101; index <= 115; index++) await wal.append(entry(index))
-    cpSync(segment(-1), segment(-1).replace('log', 'crashed'))
-    await wal.close()
-    rmSync('log', { recursive: true })
-    cpSync('crashed', 'log', { recursive: true })
+    await losePower()
     spoil(-1, 110)
 
     const named = expect.stringContaining('entries 110 to 110 are unreadable')
@@ -139,6 +164,59 @@ describe('ship --once of a damaged log', () => {
 
     expect(await walrus('ship log archive --once')).toMatchObject({ status: 1 })
     expect(fileContents()).toEqual(before)
+  })
+
+  it("does not roll back to a diverged copy that would get the archive's entries for its own", async () => {
+    await appendUpTo(90)
+    cpSync('log', 'snapshot', { recursive: true })
+    await appendUpTo(100, { ship: true })
+    rmSync('log', { recursive: true })
+    cpSync('snapshot', 'log', { recursive: true })
+    const wal = await openWal('log', { encoding: text() })
+    await wal.append('diverged'.padEnd(500, '.'))
+    await wal.close()
+    spoil(-1, 85)
+
+    const err = expect.stringContaining('does not continue the archive')
+    expect(await walrus('ship log archive --once --take-over --rollback')).toMatchObject({ status: 1, err })
+    expect(await restored()).toEqual(entries(100))
+  })
+
+  it('says to stop a running writer before its entries count as lost', async () => {
+    await appendUpTo(100, { ship: true })
+    const wal = await openWal('log', { encoding: text() })
+    await wal.append(entry(101))
+    rmSync(segment(-1))
+    const { err } = await walrus('ship log archive --once')
+    await wal.close().catch(() => {})
+    expect(err).toContain('stop it and ship again')
+  })
+
+  it('ships the rest to an encrypted archive', async () => {
+    writeFileSync('key', '07'.repeat(32))
+    const ship = () => walrus('ship log archive --once --key-file key --key-id first')
+    await appendUpTo(100)
+    await ship()
+    await appendUpTo(115)
+    rmSync(segment(1))
+    expect(await ship()).toMatchObject({ status: 0 })
+    expect((await walrus('restore archive restored --key-file key')).err).toContain('entries 1 to 115')
+  })
+
+  it('obeys --timeout if the store does not answer', async () => {
+    await appendUpTo(100)
+    rmSync(segment(1))
+    const server = createServer().listen(0, '127.0.0.1')
+    await once(server, 'listening')
+    for (const name of ['AWS_ACCESS_KEY_ID', 'AWS_SECRET_ACCESS_KEY', 'AWS_REGION']) vi.stubEnv(name, 'test')
+    onTestFinished(() => {
+      vi.unstubAllEnvs()
+      server.close().closeAllConnections()
+    })
+
+    const endpoint = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
+    const { err } = await walrus(`ship log s3://bucket/log --once --timeout 100ms --endpoint ${endpoint}`)
+    expect(err).toContain('raise --timeout')
   })
 
   it('ships the rest but fails if it was asked to refresh', async () => {
