@@ -1,4 +1,5 @@
 import { IS_SOAK } from '../../helpers/tier.js'
+import { range } from '../contract/fixture.js'
 
 /** `quick` is `npm test`. */
 export type Tier = 'quick' | 'long'
@@ -20,8 +21,6 @@ export function product<const A extends Axes>(axes: A): CellOf<A>[] {
 /** The rows of a table, as an axis. */
 export const namesOf = <T extends object>(table: T) => Object.keys(table) as (keyof T & string)[]
 
-export const range = (first: number, last: number) => Array.from({ length: last - first + 1 }, (_, i) => first + i)
-
 /**
  * Selects `counts[tier]` cells, the same in every run. A fraction is the chance of one more. A stride could fall in step
  * with an axis and miss one of its values, so this hashes. Tests that pass another `salt` select other cells.
@@ -40,6 +39,7 @@ function mix(value: number): number {
 
 /** Checks one cell after the other, and names the first that fails. */
 export async function checkEach<T>(cells: T[], check: (cell: T) => Promise<void>): Promise<void> {
+  if (cells.length === 0) throw new Error('The sample is empty, so this test would check nothing.')
   for (const cell of cells) {
     await check(cell).catch((error: Error) => {
       error.message = `${JSON.stringify(cell)}: ${error.message}`

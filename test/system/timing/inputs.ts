@@ -1,7 +1,8 @@
 /* The inputs of a write stream, and the outcome that the reference promises for each. Nothing here depends on timing. */
 import { isUtf8 } from 'node:buffer'
 import { bytes, type Encoding, json, text } from '../../../src/index.js'
-import { namesOf, product, range } from './cells.js'
+import { range } from '../contract/fixture.js'
+import { namesOf, product } from './cells.js'
 
 const RECORDS = 8
 /** A resumed producer has stored the records up to this one in an earlier run. */

@@ -3,7 +3,8 @@ import { finished, pipeline } from 'node:stream/promises'
 import { describe, expect, it } from 'vitest'
 import { lines } from '../../../src/index.js'
 import { nextTurn } from '../../../src/util/timers.js'
-import { checkEach, namesOf, product, range, sample, type Tier } from './cells.js'
+import { range } from '../contract/fixture.js'
+import { checkEach, namesOf, product, sample, type Tier } from './cells.js'
 import { errorOf, settles } from './stage.js'
 
 /** More than the 16 that the stream buffers. */

@@ -6,8 +6,9 @@ import { follow } from '../../../src/file-log/follow.js'
 import { type Cursor, text, type Wal, type WalReader } from '../../../src/index.js'
 import { MemoryStore } from '../../extensions/ship/memory-store.js'
 import { openLog } from '../../helpers/open-log.js'
+import { range } from '../contract/fixture.js'
 import { segmentWrite } from '../states/disk.js'
-import { checkEach, namesOf, product, range, sample, type Tier } from './cells.js'
+import { checkEach, namesOf, product, sample, type Tier } from './cells.js'
 import { createStage, errorOf, settles } from './stage.js'
 
 const LENGTH = 5
@@ -243,12 +244,13 @@ export function sleeperSuite(tier: Tier): void {
   })
 
   describe('after three operations, the archive has the entries of the log', () => {
-    it.for(product({ kind: namesOf(SHIPPERS), first: NAMES }))(
+    const rows = product({ kind: namesOf(SHIPPERS), first: NAMES }).map(({ kind, first }) => {
+      return { kind, first, sequences: sample(sequencesFrom(first), tier, { quick: 0.5, long: 10 }, kind + first) }
+    })
+    // A test without a sequence would pass without checking anything.
+    it.for(rows.filter(({ sequences }) => sequences.length > 0))(
       'a shipper $kind, starting with $first',
-      ({ kind, first }) =>
-        checkEach(sample(sequencesFrom(first), tier, { quick: 0.5, long: 10 }, kind + first), steps =>
-          checkShipper(kind, steps),
-        ),
+      ({ kind, sequences }) => checkEach(sequences, steps => checkShipper(kind, steps)),
     )
   })
 }
