@@ -55,8 +55,10 @@ it.runIf(CAN_STRIP_TYPES)('forgets an upload id only after the retry period, and
   })
   onTestFinished(() => killProcess(child))
   const send = (path: string, init?: RequestInit) => fetch(`http://127.0.0.1:${port}${path}`, init)
+  // On a machine that stalls, the server can close an idle connection just as a request reuses it.
+  const headers = { connection: 'close' }
   const upload = async (id: string, body = '{"item":"tea"}\n') =>
-    (await send(`/uploads/${id}`, { method: 'PUT', body })).status
+    (await send(`/uploads/${id}`, { method: 'PUT', headers, body })).status
   async function moveClock(minutes: number): Promise<void> {
     child.send(minutes * MINUTE)
     await once(child, 'message')
@@ -64,8 +66,7 @@ it.runIf(CAN_STRIP_TYPES)('forgets an upload id only after the retry period, and
   await eventually(() => succeeds(send('/health')))
   await eventually(() => succeeds(send('/totals')))
 
-  for (const item of [{}, 'x'.repeat(201)])
-    expect(await upload('bad', `${JSON.stringify({ item })}\n`)).toBe(400)
+  for (const item of [{}, 'x'.repeat(201)]) expect(await upload('bad', `${JSON.stringify({ item })}\n`)).toBe(400)
   for (const round of range(1, 31))
     expect(new Set(await Promise.all(range(1, 33).map(n => upload(`${round}-${n}`))))).toEqual(new Set([200]))
 
