@@ -27,17 +27,20 @@ async function createLog(): Promise<() => void> {
 }
 
 describe('verify beside a busy writer', () => {
-  it.each(['binary', 'ndjson'] as const)('does not take a new %s commit for damage', async format => {
-    const wal = await openWal('log', { encoding: text(), format })
-    await wal.append('first')
+  it('does not take a new commit in preallocated space for damage', async () => {
+    const wal = await openWal('log', { encoding: text() })
+    // Preallocation starts after 64 KiB of small commits.
+    while (wal.lastIndex < 40) await wal.append('x'.repeat(4000))
     const { path } = wal.segments()[0]!
     const { open } = nodeFileSystem
     const spy = vi.spyOn(nodeFileSystem, 'open').mockImplementation(async (...request) => {
       const file = await open.apply(nodeFileSystem, request)
       if (file.path !== path) return file
+      // Counted for each open, because a finding is confirmed by a second pass.
+      let reads = 0
       return withOverrides(file, {
         async read(...range) {
-          if (wal.lastIndex < 30) for (const data of ['one', 'two']) await wal.append(data)
+          if (++reads <= 6) for (const data of ['one', 'two']) await wal.append(data)
           return file.read(...range)
         },
       })
