@@ -1,10 +1,11 @@
 /** A call of `console.log` with a comment, which states what it prints. */
 const COMMENTED_CALL = /console\.log\((.*\) \/\/ (.+))$/
+const FIRST_RUN = / \(first run\)$/
 
 /** Returns the comments whose output does not occur anywhere in a program's. See falseComments() for their form. */
 export function missingLines(code: string, output: string): string[] {
   const lines = `, ${output.trimEnd().split('\n').join(', ')}, `
-  const promised = code.split('\n').flatMap(line => COMMENTED_CALL.exec(line)?.[2] ?? [])
+  const promised = code.split('\n').flatMap(line => COMMENTED_CALL.exec(line)?.[2]?.replace(FIRST_RUN, '') ?? [])
   return promised.filter(comment => !readings(comment).some(text => new RegExp(`, ${patternOf(text)}, `).test(lines)))
 }
 
@@ -22,7 +23,7 @@ export function tagCalls(code: string): string {
 export function falseComments(code: string, output: string, { isFirstRun }: { isFirstRun: boolean }): string[] {
   return code.split('\n').flatMap((line, i) => {
     const comment = COMMENTED_CALL.exec(line)?.[2]
-    const claim = comment?.replace(/ \(first run\)$/, '')
+    const claim = comment?.replace(FIRST_RUN, '')
     if (claim === undefined || (claim !== comment && !isFirstRun)) return []
     const printed = output.match(new RegExp(`(?<=^@${i + 1} ).*`, 'gm'))?.join(', ') ?? ''
     const isTrue = readings(claim).some(text => new RegExp(`^${patternOf(text)}$`).test(printed))
