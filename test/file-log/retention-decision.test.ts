@@ -53,6 +53,12 @@ describe('decideRetention()', () => {
     expect(decide({ maxSegments: 1 }).upTo).toBe(40)
   })
 
+  it('counts a segment and its continuations as one, and deletes them together', () => {
+    const chain = segments(5)
+    const input = { segments: chain, continuations: new Set(chain.slice(1, 3)) }
+    expect([3, 2, 1].map(maxSegments => decide({ ...input, maxSegments }).upTo)).toEqual([0, 30, 40])
+  })
+
   it('applies maxBytes', () => {
     expect(decide({ excessBytes: 100 }).upTo).toBe(10)
     expect(decide({ excessBytes: 101 }).upTo).toBe(20)
@@ -87,11 +93,17 @@ describe('decideRetention()', () => {
     expect(decide({ heldFrom: 1, shortage: shortage(401) }).upTo).toBe(50)
   })
 
+  it('never selects an empty active segment, whose replacement would free nothing', () => {
+    const chain = segments(2).map(segment => ({ ...segment, isEmpty: !segment.sealed }))
+    expect(decide({ segments: chain, shortage: { bytes: 1000, neededFrom: NONE, ignoresLimits: true } }).upTo).toBe(10)
+  })
+
   it('deletes only expired segments for a write that may not ignore the limits', () => {
     expect(decide({ maxSegments: 4, shortage: { bytes: 300, neededFrom: NONE, ignoresLimits: false } }).upTo).toBe(10)
   })
 
   it('never deletes segments pinned by a backup', () => {
+    expect([20, 21].map(pinnedFrom => decide({ maxSegments: 1, pinnedFrom }).upTo)).toEqual([10, 20])
     expect(decide({ maxSegments: 1, pinnedFrom: 15 }).upTo).toBe(10)
   })
 

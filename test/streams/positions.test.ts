@@ -7,7 +7,7 @@ import type { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { followWal, openWal, text } from '../../src/index.js'
 import { consume } from '../../src/streams/rxjs/index.js'
 import { deferred } from '../../src/util/waiters.js'
-import { fill, open, runUntil } from '../consumers/helpers.js'
+import { fill, indexes, open, runUntil } from '../consumers/helpers.js'
 import { walError } from '../helpers/waiting.js'
 import { expectResume, REPLACED } from '../system/contract/resume-suite.js'
 
@@ -64,6 +64,22 @@ describe('a position on a follower', () => {
     expect(tail.nextIndex).toBe(3)
     await Promise.all([walError(finite.next(), 'WAL_CLOSED'), follower.close()])
     expect(await tail.toArray()).toEqual([])
+  })
+
+  it('fails a replay that is waiting at close(), and a tail that is opened after it', async () => {
+    const { follower, position } = await lagging()
+    const from = { position }
+    await Promise.all([walError(follower.replay({ from }).next(), 'WAL_CLOSED'), follower.close()])
+    await walError(follower.tail({ from }).next(), 'WAL_CLOSED')
+  })
+
+  it('gives a tail that had to wait the usual nextIndex, caughtUp and return()', async () => {
+    const { wal, follower, position } = await lagging()
+    const tail = follower.tail({ from: { position } })
+    await Promise.all([tail.next(), wal.sync()])
+    expect([tail.nextIndex, tail.caughtUp, follower.stats().cursors]).toEqual([4, true, 1])
+    await tail.return?.()
+    expect(follower.stats().cursors).toBe(0)
   })
 
   it.each(['tail', 'event stream'])('stops polling the writer once its %s is aborted', async reader => {
@@ -128,6 +144,17 @@ describe('a position', () => {
     expect(() => wal.consumer('view', { from })).toThrow(expect.objectContaining({ code: 'WAL_CONSUMER_ACTIVE' }))
     expect(await running).toEqual([3, 4])
     expect(consumer.position).toBe(await wal.entryId(4))
+  })
+
+  it('still applies to a consume() whose first subscription has delivered nothing', async () => {
+    const { wal } = await open()
+    await fill(wal, 3)
+    const handler = vi.fn()
+    const progress = consume(wal, 'view', handler, { from: { position: await wal.entryId(2) } })
+    progress.subscribe().unsubscribe()
+    await firstValueFrom(progress.pipe(skipWhile(({ lagEntries }) => lagEntries > 0)))
+    expect(handler.mock.calls.flatMap(([entries]) => indexes(entries))).toEqual([3])
+    await wal.close()
   })
 
   it('does not rewind a consume() that is retried', async () => {

@@ -1,9 +1,9 @@
-import { beforeEach, describe, expect, it } from 'vitest'
+import { beforeEach, describe, expect, it, vi } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { Encoding, FollowOptions, Wal, WalOptions, WalReader } from '../../../src/index.js'
 import { bytes, followWal, json, structured, text } from '../../../src/index.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
-import { until, walError } from '../../helpers/waiting.js'
+import { turns, until, walError } from '../../helpers/waiting.js'
 
 const track = closeAfterEach()
 
@@ -314,6 +314,80 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', tested
     await walError(follower.get(1), 'WAL_CLOSED')
     expect(follower.status).toBe('closed')
     await follower.close()
+  })
+})
+
+describe('a follower that has seen three entries', () => {
+  async function pair() {
+    const fs = new SimulatedFileSystem()
+    const wal = await write(fs)
+    await wal.appendBatch(['a', 'b', 'c'])
+    return { wal, follower: await follow(fs, { pollIntervalMs: 3_600_000 }) }
+  }
+
+  it.each<[string, (wal: Writer) => Promise<unknown>, object[]]>([
+    ['a batch', wal => wal.appendBatch(['d', 'e']), [{ firstIndex: 4, lastIndex: 5 }]],
+    ['a rotation', wal => wal.rotate(), []],
+    ['a rotation and an append', wal => wal.rotate().then(() => wal.append('d')), [{ firstIndex: 4, lastIndex: 4 }]],
+    ['truncateBefore()', wal => wal.truncateBefore(3), [{ side: 'before', firstIndex: 3, lastIndex: 3 }]],
+    ['truncateAfter()', wal => wal.truncateAfter(2), [{ side: 'after', firstIndex: 1, lastIndex: 2 }]],
+    [
+      'a replaced entry',
+      wal => wal.truncateAfter(2).then(() => wal.append('C')),
+      [{ side: 'after' }, { firstIndex: 3, lastIndex: 3 }],
+    ],
+    ['reset()', wal => wal.reset(1), [{ side: 'reset', firstIndex: 1, lastIndex: 0 }]],
+  ])("emits the 'commit' and 'truncate' events of %s", async (_, change, expected) => {
+    const { wal, follower } = await pair()
+    const events: object[] = []
+    for (const name of ['commit', 'truncate'] as const) follower.on(name, (event: object) => events.push(event))
+    await change(wal)
+    await follower.catchUp()
+    await turns()
+    expect(events).toMatchObject(expected)
+  })
+
+  it("emits no 'commit' event for an empty batch", async () => {
+    const { wal, follower } = await pair()
+    await wal.append('d', { producer: { id: 'p', sequence: 1 } })
+    await follower.catchUp()
+    await turns()
+    const listener = vi.fn()
+    follower.on('commit', listener)
+    await wal.appendBatch([], { producer: { id: 'p', sequence: 2 } })
+    await follower.catchUp()
+    await turns()
+    expect(listener).not.toHaveBeenCalled()
+  })
+
+  it('fails a reverse replay at reset(), although the log still ends after the entry that it yielded', async () => {
+    const { wal, follower } = await pair()
+    const cursor = follower.replay({ to: 2, reverse: true })
+    await cursor.next()
+    await wal.reset(3)
+    await follower.catchUp()
+    await walError(cursor.toArray(), 'WAL_TRUNCATED')
+  })
+
+  it('reports that a tail has fallen behind, and that it has caught up again', async () => {
+    const { wal, follower } = await pair()
+    const tail = follower.tail({ from: 3, chunkMaxEntries: 1 })
+    await tail.next()
+    const states = [tail.caughtUp]
+    await wal.appendBatch(['d', 'e'])
+    await follower.catchUp()
+    for (let i = 0; i < 2; i++) states.push(await tail.next().then(() => tail.caughtUp))
+    expect(states).toEqual([true, false, true])
+  })
+
+  it("emits 'close' once, and fails a tail that is opened afterward", async () => {
+    const { follower } = await pair()
+    const statuses: string[] = []
+    follower.on('close', () => statuses.push(follower.status))
+    await Promise.all([follower.close(), follower.close()])
+    await turns()
+    expect(statuses).toEqual(['closed'])
+    await walError(follower.tail({ from: 'end' }).next(), 'WAL_CLOSED')
   })
 })
 
