@@ -27,3 +27,11 @@ test('take() removes only the lowest index', () => {
     true,
   ])
 })
+
+test('takeUpTo() splits a run at any index, and returns each index once', () => {
+  const runs = new IndexRuns()
+  runs.add(2, 5)
+  runs.add(7, 8)
+  const taken = [1, 2, 4, 7, 7, 9].map(index => runs.takeUpTo(index).map(({ first, last }) => `${first}-${last}`))
+  expect(taken).toEqual([[], ['2-2'], ['3-4'], ['5-5', '7-7'], [], ['8-8']])
+})

@@ -113,6 +113,101 @@ describe.each(roles)('onInvalid of writable() with %s', role => {
   })
 })
 
+describe('a producer with onInvalid', () => {
+  /** A record that ends with '!' is too large. Its own `producer` field is only data. */
+  const recordOf = (word: string) => ({
+    n: Number.parseInt(word, 10),
+    producer: { id: word.endsWith('!') ? 'x'.repeat(200) : word },
+  })
+  const forms = {
+    data: (words: string[]) => words.map(recordOf),
+    lines: (words: string[]) => [words.map(word => `${JSON.stringify(recordOf(word))}\n`).join('')],
+  }
+
+  describe.each(['data', 'lines'] as const)("and input: '%s'", input => {
+    test.each([
+      ['2! 3', { contiguous: true }, 'success'],
+      ['2! 4', { contiguous: true }, 'WAL_MISMATCH'],
+      ['2 3! 4! 5', { contiguous: true }, 'success'],
+      ['2 3! 4! 6', { contiguous: true }, 'WAL_MISMATCH'],
+      ['2! 3 5', { contiguous: true }, 'WAL_MISMATCH'],
+      ['2! 9', {}, 'success'],
+      ['0! 1changed', {}, 'WAL_MISMATCH'],
+      ['0! 1changed', { verify: false }, 'success'],
+    ])('continues after sequence 1 with %j and %j: %s', async (words, checks, expected) => {
+      await using wal = await openMemoryWal({ encoding: json(), maxEntryBytes: 200 })
+      const producer = { id: 'p', sequence: (record: unknown) => (record as { n: number }).n, ...checks }
+      const run = (words: string[]) =>
+        pipeline(forms[input](words), wal.writable({ input: input as 'data', producer, onInvalid() {} }))
+      await run(['1'])
+      expect(
+        await run(words.split(' ')).then(
+          () => 'success',
+          ({ code }) => code,
+        ),
+      ).toBe(expected)
+    })
+  })
+
+  test('allows a gap only for the id that the skipped batch names', async () => {
+    await using wal = await openMemoryWal({ encoding: json() })
+    const at = (id: string, sequence: number, data = 0) => ({
+      entries: [{ data }],
+      producer: { id, sequence, contiguous: true },
+    })
+    const chunks = [at('p', 1), at('q', 1), at('p', 2, Number.NaN), at('p', 3), at('p', 4, Number.NaN), at('q', 3)]
+    const piping = pipeline(chunks, wal.writable({ input: 'batch', onInvalid() {} }))
+    await expect(piping).rejects.toMatchObject({ code: 'WAL_MISMATCH', chunk: 6 })
+  })
+})
+
+describe('the size check for onInvalid', () => {
+  const x = (length: number) => 'x'.repeat(length)
+  const producer = { id: 'p', sequence: 1 }
+  const ENTRY = 'WAL_ENTRY_TOO_LARGE'
+
+  test.each([
+    ['a batch of exactly maxBatchBytes', [x(2000), x(1000)], undefined],
+    ['a batch of one more byte', [x(2000), x(1001)], 'WAL_BATCH_TOO_LARGE'],
+    ['a large batch that begins with a small entry', ['a', x(2000), x(2000)], 'WAL_BATCH_TOO_LARGE'],
+    ['a small entry with large headers', { entries: [{ data: 'a', headers: { h: x(2000) } }] }, ENTRY],
+    ['a full entry that must also hold the sequence', { entries: [{ data: x(2000) }], producer }, ENTRY],
+    ['a full entry before that one', { entries: [{ data: x(2000) }, { data: 'a' }], producer }, undefined],
+  ])('agrees with the log about %s', async (_what, chunk, expected) => {
+    await using wal = await openMemoryWal({ encoding: text(), maxEntryBytes: 2000, maxBatchBytes: 3000 })
+    let diverted: string | undefined
+    await pipeline([chunk], wal.writable({ input: 'batch', onInvalid: ({ code }) => (diverted = code) }))
+    const rejected = await pipeline([chunk], wal.writable({ input: 'batch' })).catch(({ code }) => code)
+    expect([diverted, rejected]).toEqual([expected, expected])
+  })
+
+  test("counts the stream's key for a line", async () => {
+    await using wal = await openMemoryWal({ encoding: text(), maxEntryBytes: 100 })
+    const diverted: unknown[] = []
+    const sink = wal.writable({ input: 'lines', key: 'k', onInvalid: ({ line }) => diverted.push(line) })
+    await pipeline([`${x(100)}\na\n`], sink)
+    expect([diverted, wal.lastIndex]).toEqual([[1], 1])
+  })
+})
+
+test('onInvalid does not receive a valid chunk that a closed log refuses', async () => {
+  const wal = await openMemoryWal({ encoding: text() })
+  const diverted: string[] = []
+  const sink = wal.writable({ onInvalid: (_error, chunk) => diverted.push(chunk) })
+  await wal.close()
+  await expect(pipeline(['a'], sink)).rejects.toMatchObject({ code: 'WAL_CLOSED' })
+  expect(diverted).toEqual([])
+})
+
+test.each(['data', 'lines'] as const)("input: '%s' fails even if onInvalid throws undefined", async input => {
+  await using wal = await openMemoryWal({ encoding: text(), maxEntryBytes: 100 })
+  const onInvalid = () => {
+    throw undefined
+  }
+  const piping = pipeline(['x'.repeat(101), '\n'], wal.writable({ input: input as 'data', onInvalid }))
+  await expect(piping).rejects.toThrow('undefined')
+})
+
 test('transform() passes the chunk to onInvalid and emits the other entries', async () => {
   await using wal = await openMemoryWal({ encoding: json<number>() })
   const diverted: number[] = []
