@@ -117,6 +117,17 @@ describe("format 'ndjson'", () => {
     expect(checksums[1]).toBe(checksums[0])
   })
 
+  it('takes a line with any other flags for corrupt', () => {
+    const format = new NdjsonFormat('00112233445566778899aabbccddeeff')
+    const memory = allocateMemory(4096)
+    const fields = { index: 5, term: 3, timestamp: 1700000000000, flags: 1, transactionId: undefined }
+    const line = memory.bytes.toString('utf8', 0, format.writeEntry(memory, 0, fields, Buffer.from('some data')))
+    for (let flags = 0; flags < 1000; flags++) {
+      const length = memory.bytes.write(line.replace('"flags":1,', `"flags":${flags},`))
+      expect(format.readEntry({ ...memory, start: 0, length }, 0, 5)?.index).toBe(flags === 1 ? 5 : undefined)
+    }
+  })
+
   it('keeps the stored format and rejects a different one', async () => {
     await (await openLog(directory, { format: 'ndjson', encoding: json() })).close()
     await expect(openLog(directory, { format: 'binary', encoding: json() })).rejects.toMatchObject({
