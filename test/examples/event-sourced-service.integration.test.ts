@@ -11,7 +11,7 @@ import { promisify } from 'node:util'
 import { gunzipSync } from 'node:zlib'
 import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { sample } from '../docs/programs.js'
-import { isGzip } from '../helpers/compressed.js'
+import { isGzipFile } from '../helpers/compressed.js'
 import { requireTools } from '../helpers/machine.js'
 import { withoutChanceWarnings } from '../helpers/printed.js'
 import { fromRoot } from '../helpers/project.js'
@@ -108,8 +108,8 @@ async function startService(script = scripts['node:http']) {
     stored: () =>
       readdirSync(join(cwd, 'customers'), { withFileTypes: true })
         .filter(file => file.isFile())
-        .map(file => readFileSync(join(cwd, 'customers', file.name)))
-        .map(bytes => (isGzip(bytes) ? gunzipSync(bytes) : bytes).toString('latin1'))
+        .map(({ name }) => ({ name, bytes: readFileSync(join(cwd, 'customers', name)) }))
+        .map(({ name, bytes }) => (isGzipFile(name, bytes) ? gunzipSync(bytes) : bytes).toString('latin1'))
         .join(),
   }
 }

@@ -8,3 +8,6 @@ export async function compressed(...pieces: Buffer[]): Promise<Buffer> {
 }
 
 export const isGzip = (bytes: Uint8Array) => bytes[0] === 0x1f && bytes[1] === 0x8b
+
+/** For any file of a log. Its reserve files hold random bytes, so one in 65,536 of them starts like a gzip file. */
+export const isGzipFile = (path: string, bytes: Uint8Array) => !/reserve-\d$/.test(path) && isGzip(bytes)

@@ -4,7 +4,7 @@ import type { SimulatedFileSystem } from '../../../src/extensions/testing/simula
 import type { SimulatedOperation } from '../../../src/extensions/testing/simulation/operation.js'
 import { followWal, type Wal, type WalReader } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
-import { isGzip } from '../../helpers/compressed.js'
+import { isGzipFile } from '../../helpers/compressed.js'
 import { directory } from '../../helpers/open-log.js'
 
 /** Writes three segments in which the keys 'gone' and 'kept' alternate. The last one stays active. */
@@ -27,12 +27,13 @@ export async function indexesOf(wal: WalReader<string>, options: Parameters<type
 export async function filesIn(fs: SimulatedFileSystem, path = directory): Promise<Map<string, Buffer>> {
   const files = new Map<string, Buffer>()
   for (const name of await fs.list(path))
-    if ((await fs.stat(`${path}/${name}`))?.kind === 'file') files.set(name, expand(fs.contents(`${path}/${name}`)))
+    if ((await fs.stat(`${path}/${name}`))?.kind === 'file')
+      files.set(name, expand(name, fs.contents(`${path}/${name}`)))
   return files
 }
 
-function expand(bytes: Buffer): Buffer {
-  return isGzip(bytes) ? gunzipSync(bytes) : bytes
+function expand(name: string, bytes: Buffer): Buffer {
+  return isGzipFile(name, bytes) ? gunzipSync(bytes) : bytes
 }
 
 export async function filesWith(fs: SimulatedFileSystem, word = 'SECRET', path = directory): Promise<string[]> {
