@@ -1,6 +1,15 @@
 import { type CorruptionKind, WalError } from './errors.js'
 import type { SegmentInfo, VerifyReport } from './types/reports.js'
 
+export const CORRUPTION_RUNBOOK = 'walrus-wal/docs/operations/runbook.md#a-segment-is-corrupt'
+
+/** Comes before any advice to repair, because a repair loses entries that the archive has. */
+export const ARCHIVE_ADVICE =
+  'If the log has an archive, stop the service, run "walrus-wal ship --once", and if that succeeds, "walrus-wal restore --promote" into a new directory.'
+
+/** Does not suggest copying a file from a backup, which would overwrite whatever was written to it since. */
+export const REPAIR_ADVICE = `${ARCHIVE_ADVICE} Otherwise, run "walrus-wal repair --dry-run" (repairWal) to see what can be recovered. Keep this directory. See ${CORRUPTION_RUNBOOK}`
+
 /** What a `WAL_CORRUPT` error and a `Finding` have in common. */
 interface Location {
   readonly kind?: CorruptionKind | undefined

@@ -9,7 +9,8 @@ import {
   WATERMARK_MAGIC,
 } from '../../codec/metadata/manifest.js'
 import type { Format, SegmentHeader } from '../../codec/record/format.js'
-import { REPAIR_ADVICE, WalError } from '../../core/errors.js'
+import { REPAIR_ADVICE } from '../../core/corruption.js'
+import { WalError } from '../../core/errors.js'
 import { withIoErrors } from '../../file-system/io-error.js'
 import { readFullySync } from '../../file-system/transfer.js'
 import { type SlotContent, TwoSlotFile } from '../../file-system/two-slot-file.js'

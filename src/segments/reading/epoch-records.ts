@@ -1,6 +1,7 @@
 import { allocateMemory, type Window } from '../../codec/bytes/memory.js'
 import type { Epoch, Format } from '../../codec/record/format.js'
-import { REPAIR_ADVICE, WalError } from '../../core/errors.js'
+import { REPAIR_ADVICE } from '../../core/corruption.js'
+import { WalError } from '../../core/errors.js'
 import { isMissing } from '../../file-system/errno.js'
 import { readFullySync } from '../../file-system/transfer.js'
 import type { File, FileSystem } from '../../file-system/types.js'
