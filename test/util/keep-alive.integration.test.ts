@@ -19,7 +19,10 @@ afterEach(() => rmSync(directory, { recursive: true }))
 
 /** Whether the child is still running `forMs` after it started waiting. */
 async function isHeld(what: string, ref: boolean, forMs: number): Promise<boolean> {
-  const child = spawn(process.execPath, [program, directory, what, `${ref}`], { stdio: ['ignore', 'pipe', 'inherit'] })
+  // Node.js warns of the unsettled await in each child that is not held.
+  const child = spawn(process.execPath, ['--no-warnings', program, directory, what, `${ref}`], {
+    stdio: ['ignore', 'pipe', 'inherit'],
+  })
   let output = ''
   const exited = new Promise<void>(resolve => child.once('exit', () => resolve()))
   const waiting = new Promise<void>(resolve => {
