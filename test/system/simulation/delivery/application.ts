@@ -5,6 +5,7 @@ import { after, clock, MINUTE, SECOND, since, sleep } from '../time.js'
 import { serveHttp } from '../world/network.js'
 import { generate } from './generate.js'
 import { watchErrors } from './oracles/errors.js'
+import { checkExport } from './oracles/export.js'
 import { watchHealth } from './oracles/health.js'
 import { watchLiveness } from './oracles/liveness.js'
 import { watchRetention } from './oracles/retention.js'
@@ -40,6 +41,7 @@ export const delivery: Application<Plan> = {
     if (!(await waitUntil(() => service.isUp, scenario.healsAt))) return run.alarm('liveness:does-not-start')
     await catchUp(service)
     await comeToRest(service)
+    await checkExport(service)
     await service.inTurn(() => service.stop())
   },
 }
