@@ -141,8 +141,9 @@ async function sizeOf(fs: FileSystem, path: string): Promise<number> {
 /** Converts a header read error to a finding. Throws errors that do not indicate corruption. */
 function unreadable(path: string, firstIndex: number, error: unknown): Finding {
   const { code, message } = error as NodeJS.ErrnoException
+  // The error's message ends with advice. Whoever reports a finding gives their own.
   if (error instanceof WalError && error.code === 'WAL_CORRUPT')
-    return { kind: 'corrupt', segment: path, offset: 0, firstIndex, message }
+    return { kind: 'corrupt', segment: path, offset: 0, firstIndex, message: `${path} has a corrupt header.` }
   if (code === 'EIO')
     return { kind: 'corrupt', segment: path, offset: 0, firstIndex, message: `${path} cannot be read: ${message}` }
   if (code === 'ELOOP' || code === 'EISDIR' || code === 'EINVAL')

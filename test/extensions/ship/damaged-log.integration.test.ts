@@ -1,10 +1,14 @@
 import { once } from 'node:events'
-import { cpSync, mkdirSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
+import { cpSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
+import { resolve } from 'node:path'
 import { beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
+import { Archive } from '../../../src/extensions/ship/archive.js'
 import { directoryStore, shipWal } from '../../../src/extensions/ship/index.js'
+import { nodeFileSystem } from '../../../src/file-system/node.js'
 import { openWal, text, type WalOptions } from '../../../src/index.js'
+import { readManifest, readWatermark } from '../../../src/segments/catalog/load.js'
 import { fileContents, useWorkingDirectory, walrus } from '../../cli/in-process.js'
 import { BLOCK, badInode, badSector, failReads } from '../../helpers/bad-sector.js'
 
@@ -35,16 +39,28 @@ async function appendUpTo(lastIndex: number, { ship = false, ...options }: WalOp
   await wal.close()
 }
 
-/** Leaves a crashed log of 115 entries, whose watermark and archive end at 100. */
-async function losePower() {
-  await appendUpTo(100, { ship: true })
+type PowerLoss = Pick<WalOptions, 'format'> & { watermark?: number; lastIndex?: number }
+
+/** Leaves a crashed log whose archive ends at 100, and whose watermark is stale. */
+async function losePower({ watermark = 100, lastIndex = 115, ...options }: PowerLoss = {}) {
+  await appendUpTo(85, options)
+  const { logId } = await readManifest(nodeFileSystem, 'log')
   const wal = await openWal('log', { encoding: text() })
-  cpSync('log', 'crashed', { recursive: true })
-  for (let index = 101; index <= 115; index++) await wal.append(entry(index))
+  while (wal.lastIndex < lastIndex) {
+    const index = await wal.append(entry(wal.lastIndex + 1))
+    if (index === 100) await (await shipWal(wal, directoryStore('archive'))).close()
+    if (index !== watermark) continue
+    await vi.waitFor(
+      async () => expect(await readWatermark(nodeFileSystem, 'log', logId)).toMatchObject({ index }),
+      30_000,
+    )
+    cpSync('log', 'crashed', { recursive: true })
+  }
   cpSync(segment(-1), segment(-1).replace('log', 'crashed'))
   await wal.close()
   rmSync('log', { recursive: true })
-  cpSync('crashed', 'log', { recursive: true })
+  // Another copy could reuse the old inodes, and this process would then pass for its writer.
+  renameSync('crashed', 'log')
 }
 
 async function restored(): Promise<string[]> {
@@ -135,10 +151,83 @@ describe('ship --once of a damaged log', () => {
     expect(err).not.toContain('ship --once')
   })
 
-  it('warns if a bad block hides the end of a crashed log', async () => {
-    await losePower()
-    unreadable(segment(-1), offsetOf(-1, 115) + 499)
-    expect((await walrus('ship log archive --once')).err).toMatch(/If the log had entries from 11\d on, they are lost/)
+  describe.each(['binary', 'ndjson'] as const)('after power loss, format %s', format => {
+    const zeroFrom = (offset: number) => edit(segment(-1), bytes => bytes.fill(0, offset))
+
+    it.each<[string, PowerLoss, () => unknown]>([
+      ['is missing', {}, () => rmSync(segment(-1))],
+      ['is missing, and the archive is ahead of the watermark', { watermark: 90 }, () => rmSync(segment(-1))],
+      ['is empty', {}, () => truncateSync(segment(-1))],
+      ['is cut within its shipped part', {}, () => truncateSync(segment(-1), offsetOf(-1, 95))],
+      ['is zeroed from its shipped part on', {}, () => zeroFrom(offsetOf(-1, 100))],
+      ['cannot be opened', {}, () => onTestFinished(badInode(segment(-1)))],
+      ['ends in a bad block', {}, () => unreadable(segment(-1), offsetOf(-1, 115) + 499)],
+    ])('fails, and a repair warns, if the newest segment %s', async (_, loss, damage) => {
+      await losePower({ format, ...loss })
+      damage()
+      const err = expect.stringMatching(/WAL_CORRUPT.*Cannot tell whether.*would lose every entry after \d+, if/s)
+      expect(await walrus('ship log archive --once')).toMatchObject({ status: 1, err })
+      expect((await walrus('repair log --dry-run')).out).toContain('they may be lost too')
+    })
+
+    it.each<[string, number, () => unknown]>([
+      ['an older segment is missing', 115, () => rmSync(segment(0))],
+      ['the newest header is zeroed', 115, () => zeroHeader(-1)],
+      ['the newest header is zeroed, and everything is shipped', 100, () => zeroHeader(-1)],
+      ['the last commit has a wrong byte, and is shipped', 100, () => spoil(-1, 100)],
+    ])('succeeds if %s', async (_, lastIndex, damage) => {
+      await losePower({ format, lastIndex })
+      damage()
+      const { status, err } = await walrus('ship log archive --once')
+      expect(status, err).toBe(0)
+      expect(await restored()).toEqual(entries(lastIndex))
+    })
+  })
+
+  it('succeeds without the newest segment if the log was closed where the archive ends', async () => {
+    await appendUpTo(100, { ship: true })
+    rmSync(segment(-1))
+    expect(await walrus('ship log archive --once')).toMatchObject({ status: 0 })
+  })
+
+  it('keeps the damaged segments in TMPDIR, and leaves nothing there', async () => {
+    await appendUpTo(100, { ship: true })
+    await appendUpTo(115)
+    rmSync(segment(1))
+    for (const name of ['TMPDIR', 'TEMP']) vi.stubEnv(name, resolve('scratch'))
+    onTestFinished(() => void vi.unstubAllEnvs())
+    const err = expect.stringContaining('Set TMPDIR')
+    expect(await walrus('ship log archive --once')).toMatchObject({ status: 1, err })
+
+    mkdirSync('scratch')
+    expect(await walrus('ship log archive --once')).toMatchObject({ status: 0 })
+    expect(readdirSync('scratch')).toEqual([])
+  })
+
+  it("fails if the archive's copy of a damaged segment is corrupt too", async () => {
+    await appendUpTo(70, { ship: true })
+    await appendUpTo(100, { ship: true })
+    rmSync(segment(0))
+    edit('archive/objects/0000000000000002', bytes => bytes.fill(0, bytes.length - 20))
+    const err = expect.stringContaining('lacks what is damaged')
+    expect(await walrus('ship log archive --once')).toMatchObject({ status: 1, err })
+  })
+
+  it('downloads a compacted object once, however many uploads it has', async () => {
+    const wal = await openWal('log', { encoding: text() })
+    const shipper = await shipWal(wal, directoryStore('archive'))
+    for (const data of entries(40)) await wal.append(data).then(() => shipper.flush())
+    await wal.rotate()
+    await shipper.close()
+    await wal.close()
+    expect(readdirSync('archive/objects')).toContainEqual(expect.stringContaining('-'))
+    rmSync(segment(0))
+
+    const read = vi.spyOn(Archive.prototype, 'read')
+    onTestFinished(() => read.mockRestore())
+    expect(await walrus('ship log archive --once')).toMatchObject({ status: 0 })
+    const downloads = read.mock.calls.filter(([, part]) => part === 'all').map(([{ name }]) => name)
+    expect(downloads).toEqual([...new Set(downloads)])
   })
 
   it('fails for damage after a watermark that power loss has set back', async () => {
