@@ -147,7 +147,18 @@ describe('ship --once of a damaged log', () => {
     await appendUpTo(90)
     zeroHeader(-1)
     const { err } = await walrus('ship log archive --once')
-    expect(err).toContain('A restore would lose every entry after 70')
+    expect(err).toMatch(/\(entries 81 to 90\).*A restore would lose every entry after 70/)
+    expect(err).not.toContain('ship --once')
+  })
+
+  it.each<[string, () => unknown]>([
+    ['missing', () => rmSync('log/manifest')],
+    ['corrupt', () => edit('log/manifest', bytes => bytes.fill(0))],
+  ])('advises the comparison with a repair if the manifest is %s', async (_, damage) => {
+    await appendUpTo(70, { ship: true })
+    damage()
+    const { err } = await walrus('ship log archive --once')
+    expect(err).toMatch(/WAL_CORRUPT.*compare that with/)
     expect(err).not.toContain('ship --once')
   })
 
