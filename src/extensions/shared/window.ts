@@ -1,9 +1,10 @@
 /** Unacknowledged chunks and bytes at which the streams of a process apply backpressure. */
 const WINDOW = { chunks: 2048, bytes: 4 << 20 }
 
-/** What one stream, or all of them, have sent and the owner has not answered. */
+/** What one stream has sent and the owner has not answered. */
 export interface Unacknowledged {
-  chunks: number
+  /** Oldest first. Each resolves when its chunk has left the window. */
+  readonly chunks: Set<Promise<void>>
   bytes: number
 }
 
@@ -13,25 +14,32 @@ export interface Unacknowledged {
  * exceed the window by its harmonic series: a thousand take 7.5 times its size, plus a chunk each.
  */
 export class StreamWindow {
-  readonly #total: Unacknowledged = { chunks: 0, bytes: 0 }
+  #chunks = 0
+  #bytes = 0
   /** The streams that have unacknowledged chunks. */
   #senders = 0
 
-  /** Counts a chunk of the stream with the counters `own`: 1 when it is sent, and -1 when it is answered. */
-  count(own: Unacknowledged, sign: 1 | -1, bytes: number): void {
-    if (own.chunks === 0) this.#senders++
-    own.chunks += sign
-    own.bytes += sign * bytes
-    this.#total.chunks += sign
-    this.#total.bytes += sign * bytes
-    if (own.chunks === 0) this.#senders--
+  /** Keeps a chunk in the window, and in its stream's `own`, until `answered` resolves. That promise must not reject. */
+  add(own: Unacknowledged, bytes: number, answered: Promise<unknown>): void {
+    const left: Promise<void> = answered.then(() => {
+      own.chunks.delete(left)
+      own.bytes -= bytes
+      this.#chunks--
+      this.#bytes -= bytes
+      if (own.chunks.size === 0) this.#senders--
+    })
+    if (own.chunks.size === 0) this.#senders++
+    own.chunks.add(left)
+    own.bytes += bytes
+    this.#chunks++
+    this.#bytes += bytes
   }
 
-  isFullFor(own: Unacknowledged): boolean {
-    return fills(this.#total, 1) && fills(own, this.#senders)
+  isFullFor({ chunks, bytes }: Unacknowledged): boolean {
+    return fills(this.#chunks, this.#bytes) && fills(chunks.size * this.#senders, bytes * this.#senders)
   }
 }
 
-function fills({ chunks, bytes }: Unacknowledged, times: number): boolean {
-  return chunks * times >= WINDOW.chunks || bytes * times >= WINDOW.bytes
+function fills(chunks: number, bytes: number): boolean {
+  return chunks >= WINDOW.chunks || bytes >= WINDOW.bytes
 }
