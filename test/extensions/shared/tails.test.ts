@@ -171,7 +171,9 @@ describe.runIf(CAN_SHARE)('a replay of a shared log at its limit', () => {
     const [owner, other] = [await owned.promise, await share()]
     for (let round = 0; round < 4; round++) {
       await other.appendBatch([1, 2])
-      await owner.rotate()
+      // Unlike rotate(), its event does not wait for retention.
+      void owner.rotate()
+      await new Promise(resolve => owner.once('rotate', resolve))
       const [first] = await other.replay({ limit: 1 }).toArray()
       expect(first!.index).toBe(2 * round + 1)
     }
