@@ -14,6 +14,21 @@ export function isConsumerName(name: string): boolean {
   return CONSUMER_NAME.test(name)
 }
 
+const VIEW_START_PREFIX = '@start.'
+
+/**
+ * Names the checkpoint file that records where a read model has started. No consumer can have this name, so the file holds
+ * no entries and appears in no list of consumers.
+ */
+export function viewStartName(view: string): string {
+  return VIEW_START_PREFIX + view
+}
+
+/** Whether this names the checkpoint of a consumer or the start of a read model. */
+export function isCheckpointName(name: string): boolean {
+  return isConsumerName(name.startsWith(VIEW_START_PREFIX) ? name.slice(VIEW_START_PREFIX.length) : name)
+}
+
 /** The checkpoint of a state store stays where the state begins. Nothing has to process the entries after it. */
 export function reportedLag(name: string, entriesAfter: number): number {
   return name === STATE_STORE_NAME ? 0 : entriesAfter
