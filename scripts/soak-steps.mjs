@@ -56,7 +56,7 @@ const STEPS = {
   drill: () => seed => `node build/kills/main.js archive --rounds ${seconds} --seed ${seed}`,
   consumers: () => seed => `node build/kills/main.js consumers --rounds ${Math.max(10, seconds)} --seed ${seed}`,
   archive: () => seed =>
-    `SEED=${seed} npx vitest run test/extensions/ship/simulation.integration.test.ts -t 'restores every'`,
+    `SEED=${seed} SEEDS=${seconds} npx vitest run test/extensions/ship/simulation.integration.test.ts -t 'restores '`,
   'archive-claims': () => seed =>
     `SEED=${seed} SEEDS=${seconds} npx vitest run test/extensions/ship/claims.integration.test.ts -t 'can restore'`,
   async mutants() {

@@ -2,7 +2,13 @@ import { afterEach, describe, expect, it, vi } from 'vitest'
 import { Archive } from '../../../src/extensions/ship/archive.js'
 import { Simulation } from './simulation.js'
 
+// For a long run: npm run soak -- all --minutes 10 archive
 const seed = Number(process.env['SEED'] ?? 1)
+const shortSeeds = Array.from({ length: Number(process.env['SEEDS'] ?? 1) }, (_, i) => seed + 1 + i)
+
+it.each(shortSeeds)('restores exactly through three weeks with an incident on each day (seed %d)', async seed => {
+  await new Simulation(seed, { isEventful: true }).run(21)
+})
 
 describe('a simulated year', { timeout: 600_000 }, () => {
   afterEach(() => void vi.restoreAllMocks())
