@@ -51,6 +51,22 @@ describe.runIf(CAN_SHARE)('a tail with a key on a shared log', () => {
   })
 })
 
+describe.runIf(CAN_SHARE)('a tail from the end of a shared log', () => {
+  it('survives the truncation of entries that it has not delivered', async () => {
+    const { share } = sharedFixture()
+    const owned = deferred<Wal<unknown>>()
+    const wal = await share({ onOwner: wal => owned.resolve(wal) })
+    await wal.appendBatch(['kept', 'removed'])
+    await using tail = wal.tail({ from: 'end' })
+    const next = tail.next()
+    await until(() => tail.caughtUp)
+
+    await (await owned.promise).truncateAfter(1)
+    await wal.append('new')
+    expect((await next).value).toMatchObject({ index: 2, data: 'new' })
+  })
+})
+
 describe.runIf(CAN_SHARE)('a read with an end on a shared log', () => {
   it('fails if the owner replaces and erases a value that it has not reached', async () => {
     const { share } = sharedFixture()
