@@ -1,6 +1,6 @@
 import type { StreamInfo } from '@nats-io/jetstream'
 import { PermissionViolationError } from '@nats-io/nats-core'
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import { walError } from '../../helpers/waiting.js'
 import { intercept, jsonResponse, NO_MESSAGE } from './connections.js'
 import { noPeriodicCheck, openWriter, storedData, uniqueName } from './helpers.js'
@@ -25,21 +25,21 @@ it.each([1, 2, 3])('confirms an unacknowledged append although leader read %i fa
 
 it('confirms an unacknowledged batch that a single server was still storing when it was asked', async () => {
   const name = uniqueName()
-  let infos = -Infinity
+  let commits = 0
+  // The server stalls in the middle of the batch, and has finished once it answers another write.
   const connection = intercept(nats.nc, async (subject, send) => {
     const response = await send()
-    if (subject.includes('.log@') && response.data.length > 0) {
-      infos = 0
-      throw new Error('timeout')
-    }
-    if (!subject.includes('.STREAM.INFO.') || ++infos !== 1) return response
+    if (subject.includes('.log@') && response.data.length > 0 && ++commits === 1) throw new Error('timeout')
+    if (!subject.includes('.STREAM.INFO.') || commits !== 1) return response
     const info = response.json<StreamInfo>()
     return jsonResponse({ ...info, state: { ...info.state, last_seq: info.state.last_seq - 1 } })
   })
   const wal = await openWriter(connection, name, noPeriodicCheck)
+  const onPause = vi.fn()
+  wal.on('pause', onPause)
   const data = ['a', 'b', 'c'].map(letter => letter.repeat(nats.nc.info!.max_payload / 2))
   expect(await wal.appendBatch(data)).toMatchObject({ firstIndex: 1, lastIndex: 3 })
-  expect(infos).toBeGreaterThan(0)
+  expect([commits > 1, wal.status, onPause.mock.calls]).toEqual([true, 'open', []])
   expect(await storedData(nats.nc, name)).toEqual(data)
 })
 
