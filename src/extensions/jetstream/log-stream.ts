@@ -24,6 +24,8 @@ const BATCH_READ_BYTES = 1 << 20
 const BATCH_READ_MESSAGES = 1000
 /** A write gets one `requestTimeoutMs` for this much. A large batch that timed out early would be sent again in full. */
 const BYTES_PER_TIMEOUT = 4 << 20
+/** Larger than the padding of a claim, which must arrive at once to get between two commits of a busy writer. */
+const STEP_BYTES = 256 << 10
 
 /** Which messages a leader has deleted, according to one response. */
 export interface Deletions {
@@ -152,7 +154,7 @@ export class LogStream {
     const bytes = messages.reduce((sum, { length }) => sum + length, 0)
     const timeout = Math.min(timeoutMs, requestTimeoutMs * Math.ceil(bytes / BYTES_PER_TIMEOUT))
     const batchId = messages.length > 1 ? randomBytes(8).toString('hex') : undefined
-    const responses = messages.map((data, i) => {
+    const send = async (i: number) => {
       const fields = headers()
       if (i === 0) fields.set('Nats-Expected-Last-Sequence', String(lastSeq))
       if (i === 0 && controlSeq !== undefined) fields.set('Nats-Expected-Last-Subject-Sequence', String(controlSeq))
@@ -161,22 +163,44 @@ export class LogStream {
         fields.set('Nats-Batch-Sequence', String(i + 1))
         if (i === messages.length - 1) fields.set('Nats-Batch-Commit', '1')
       }
-      return connection
-        .request(subject, data, { timeout, headers: fields })
-        .then(response => parseAck(response, this.name))
-    })
-    const result = deferred<number | undefined>()
-    // If the server rejects an earlier message, it answers the commit only with "batch is incomplete".
-    for (const response of responses.slice(0, -1)) response.catch(error => isRejection(error) && result.reject(error))
-    responses.at(-1)!.then(result.resolve, result.reject)
+      return parseAck(await connection.request(subject, messages[i], { timeout, headers: fields }), this.name)
+    }
+
     this.unansweredSubject = subject
-    const seq = await this.session.interruptible(result.promise).catch(error => {
+    const seq = await this.#sendInSteps(messages, send).catch(error => {
       const isUnanswered = isTimeout(error) || isNoResponders(error) || error instanceof InterruptedError
       if (!isUnanswered) this.unansweredSubject = undefined
       throw error
     })
     this.unansweredSubject = undefined
     if (seq !== lastSeq + messages.length) throw new Error(`Unexpected acknowledgment for sequence ${seq}`)
+  }
+
+  /**
+   * Waits for the server after every STEP_BYTES, and resolves with the response to the last message.
+   *
+   * The client's pings and the answers to standbys share the socket. Behind a whole batch they would be late, and the
+   * client would reconnect, or a standby take over, during every attempt. The server checks a batch's conditions at
+   * its commit, so a takeover between two steps still fences it.
+   */
+  async #sendInSteps(messages: readonly Uint8Array[], send: (i: number) => Promise<number | undefined>) {
+    const { session } = this
+    const rejected = deferred<never>()
+    const wait = (response: Promise<number | undefined>) =>
+      session.interruptible(Promise.race([rejected.promise, response]))
+
+    let stepBytes = 0
+    for (const [i, { length }] of messages.slice(0, -1).entries()) {
+      const response = send(i)
+      // If the server rejects a message, it answers the later ones only with "batch is incomplete".
+      response.catch(error => isRejection(error) && rejected.reject(error))
+      stepBytes += length
+      if (stepBytes < STEP_BYTES) continue
+      await wait(response)
+      session.signal.throwIfAborted()
+      stepBytes = 0
+    }
+    return wait(send(messages.length - 1))
   }
 
   /** Deletes the messages before `seq`, or only those with the subject `filter`. */
