@@ -39,7 +39,12 @@ it.runIf(CAN_STRIP_TYPES)('answers /live and /totals as a standby, and takes upl
 
   await writer.close()
   await eventually(() => succeeds(send('/health')))
-  expect(await statuses()).toEqual([200, 200, 200])
+  expect((await upload()).status).toBe(200)
+
+  // Without NATS, it cannot know whether another host has taken over.
+  await server.kill()
+  await eventually(async () => (await send('/health').catch(() => undefined))?.status === 503)
+  expect((await send('/live')).status).toBe(200)
 })
 
 it.runIf(CAN_STRIP_TYPES)('forgets an upload id only after the retry period, and keeps fixed ids', async () => {
