@@ -8,6 +8,7 @@ import { range } from '../../system/contract/fixture.js'
 import { NatsCluster } from './cluster.js'
 import { intercept, withoutCheckpointUpdates } from './connections.js'
 import { eventually, openFollower, openWriter, startNodes, startServer, storedData } from './helpers.js'
+import { limitRetries } from './limit-retries.js'
 import { freePort } from './server.js'
 
 describe('a hub with a leaf node', () => {
@@ -223,7 +224,9 @@ it('waits for the third server of a new cluster, and says what is missing if it 
   // The two servers have elected a leader once they can place a single replica.
   const { streams } = await jetstreamManager(nc, { checkAPI: false, timeout: 500 })
   await eventually(() => streams.add({ name: 'probe' }).catch(() => false))
-  const error = await walError(openWriter(nc, 'orders', { timeoutMs: 3000 }), 'WAL_IO')
+  const restoreRetries = limitRetries()
+  const error = await walError(openWriter(nc, 'orders', { requestTimeoutMs: 30_000 }), 'WAL_IO')
+  restoreRetries()
   expect(error.message).toMatch(/no suitable peers.*replicas.*Start the missing servers/)
 
   const opening = openWriter(nc, 'orders', { timeoutMs: 60_000 })

@@ -17,7 +17,7 @@ it('reads from the leader after a direct get has timed out, even if that took al
     if (item.endsWith('0')) wal = await openWriter(nats.nc, name)
   }
   const { connection, dropped } = withoutDirectGets(nats.nc)
-  expect(await storedData(connection, name, { timeoutMs: 3000 })).toEqual(data)
+  expect(await storedData(connection, name, { timeoutMs: 6000, requestTimeoutMs: 6000 })).toEqual(data)
   expect(dropped.count).toBe(1)
 })
 

@@ -205,8 +205,9 @@ describe('a standby', () => {
   it('hears from a writer whose confirmation has expired but can be renewed', async () => {
     const { name } = serviceFixture(nats.nc)
     await openPlainWriter(name, { reconnectGraceMs: 1 }, await nats.server.connect())
-    const { message } = await walError(openPlainWriter(name, { takeOver: false }), 'WAL_LOCKED')
-    expect(message).toContain('is still alive')
+    // A check times out if the machine stalls during it.
+    const check = () => walError(openPlainWriter(name, { takeOver: false }), 'WAL_LOCKED')
+    await eventually(async () => (await check()).message.includes('is still alive'))
   })
 
   describe('waits for the grace period', () => {

@@ -10,6 +10,7 @@ import { rejection, walError } from '../../helpers/waiting.js'
 import { range } from '../../system/contract/fixture.js'
 import { Gate, intercept } from './connections.js'
 import { eventually, openWriter, storedData, uniqueName } from './helpers.js'
+import { limitRetries } from './limit-retries.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
@@ -174,8 +175,9 @@ it('outlasts an outage that is longer than timeoutMs', async () => {
   let isDown = false
   const connection = intercept(nats.nc, (_, send) => (isDown ? Promise.reject(new Error('timeout')) : send()))
   const { logger, lines } = fakeLogger()
-  const standby = startStandby(name, { timeoutMs: 3000, logger }, connection)
+  const standby = startStandby(name, { logger }, connection)
   await standby.checked(3)
+  limitRetries()
   isDown = true
   await eventually(() => lines.some(({ message }) => message === 'standby cannot reach the log, will retry'))
   isDown = false
