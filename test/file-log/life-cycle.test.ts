@@ -5,11 +5,13 @@ import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { followWal, openWal } from '../../src/index.js'
 import type { LogWriter } from '../../src/log/writing/log-writer.js'
 import { deferred } from '../../src/util/waiters.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
 import { turns } from '../helpers/waiting.js'
 
 async function open() {
   const fileSystem = new SimulatedFileSystem()
-  const wal = await openWal('/log', { fileSystem })
+  const { logger, lines } = fakeLogger()
+  const wal = await openWal('/log', { fileSystem, logger })
   await wal.append('a')
   const { writer } = internalsOf(wal)!.log as unknown as { writer: LogWriter<never> }
   const fail = () => writer.fail(new WalError('WAL_FAILED', 'A background fsync failed'))
@@ -33,8 +35,19 @@ async function open() {
     await turns(150)
     expect(operations).toEqual([])
   }
-  return { wal, fileSystem, fail, delayNext, expectNoIo }
+  return { wal, fileSystem, fail, delayNext, expectNoIo, lines }
 }
+
+it('logs its failure once', async () => {
+  const { wal, fail, lines } = await open()
+  const error = fail()
+  fail()
+  await wal.close()
+  const message = 'log failed, appends are rejected'
+  expect(lines.filter(({ level }) => level === 'error')).toEqual([
+    { level: 'error', message, directory: '/log', error },
+  ])
+})
 
 it("is 'closing' until the lock is free", async () => {
   const { wal, fileSystem } = await open()
