@@ -24,9 +24,14 @@ export function viewStartName(view: string): string {
   return VIEW_START_PREFIX + view
 }
 
+/** The inverse of viewStartName(). Returns undefined for any other name. */
+export function viewOfStart(name: string): string | undefined {
+  return name.startsWith(VIEW_START_PREFIX) ? name.slice(VIEW_START_PREFIX.length) : undefined
+}
+
 /** Whether this names the checkpoint of a consumer or the start of a read model. */
 export function isCheckpointName(name: string): boolean {
-  return isConsumerName(name.startsWith(VIEW_START_PREFIX) ? name.slice(VIEW_START_PREFIX.length) : name)
+  return isConsumerName(viewOfStart(name) ?? name)
 }
 
 /** The checkpoint of a state store stays where the state begins. Nothing has to process the entries after it. */

@@ -11,6 +11,7 @@ import { foreignCheckpointError } from './checkpoint.js'
 import { listConsumers } from './checkpoint-directory.js'
 import { CheckpointFile, readCheckpoint } from './checkpoint-file.js'
 import { withHint } from './hint.js'
+import { isCheckpointName } from './name.js'
 
 /** The corrupt log whose checkpoints repairWal() copies. */
 export interface RepairSource {
@@ -32,9 +33,9 @@ interface PlannedCheckpoint {
   position: Position | undefined
 }
 
-/** Determines where each consumer resumes in the repaired log. */
+/** Determines where each consumer resumes in the repaired log, and where each read model has started. */
 export async function planCheckpointCopy(source: RepairSource): Promise<PlannedCheckpoint[]> {
-  const names = await listConsumers(source.fs, source.directory)
+  const names = await listConsumers(source.fs, source.directory, isCheckpointName)
   return names
     .filter(name => !isShipperName(name))
     .sort()
