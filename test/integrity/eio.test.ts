@@ -68,7 +68,9 @@ describe('EIO', () => {
     await wal.close()
     fileSystem.remove(`${directory}/watermark`)
     failBytes(fileSystem, path, bytes - 1, bytes)
-    expect((await salvage(fileSystem)).warnings).toEqual([expect.stringMatching(/entries after \d+, they may be lost too/)])
+    expect((await salvage(fileSystem)).warnings).toEqual([
+      expect.stringMatching(/entries after \d+, they may be lost too/),
+    ])
   })
 
   it('never makes openWal() cut a crashed log', async () => {
