@@ -120,13 +120,23 @@ export async function checkRepaired(app: Application, report: RepairReport, touc
 
     const added = range(lastKept + 1, wal.lastIndex)
     const due = (readTo: number) => [...indexesOf(read).filter(index => index > readTo), ...added]
-    if (!report.consumers.some(({ name, error }) => name === 'mailer' && error !== undefined))
+    if (!report.consumers.some(({ name, error }) => name === 'mailer' && error !== undefined)) {
+      if (app.readTo.mailer < wal.firstIndex - 1) await passLostStart(wal)
       assertDelivered('the consumer', await consume(wal, 'mailer', { skipGaps: true }), due(app.readTo.mailer))
+    }
 
     // The checkpoint of a follower's consumer is outside the log, and names the old one.
     await assert.rejects(followerDelivers(app, output), { code: 'WAL_MISMATCH' })
     if (app.setup.archive) await assertArchiveRefuses(app, wal)
   })
+}
+
+/** A consumer that needs entries from before the repaired log's first one is refused until it seeks. */
+async function passLostStart(wal: Wal<Item>): Promise<void> {
+  await assert.rejects(consume(wal, 'mailer', { skipGaps: true }), { code: 'WAL_TRUNCATED', lost: 'before' })
+  await using consumer = wal.consumer('mailer')
+  await consumer.seek(wal.firstIndex)
+  await consumer.checkpoint()
 }
 
 function checkLosses(
