@@ -13,7 +13,7 @@ const OVERHEAD = { upload: 16 << 10, entry: 512 }
 const CODES = { 400: 'WAL_INVALID_ENTRY', 413: 'WAL_BATCH_TOO_LARGE', 422: 'WAL_MISMATCH' } as const
 
 /** What an upload needs of a log. */
-export interface UploadLog {
+export interface AtomicLog {
   readonly encoding: Encoding<never, unknown>
   readonly deletesConsumed: boolean | undefined
   /** The memory of this process's complete uploads that wait for the log. */
@@ -28,7 +28,7 @@ export interface UploadLog {
 }
 
 /** For a log that this process writes. */
-export function uploadLog(log: Log<unknown, never>, deletesConsumed: boolean | undefined): UploadLog {
+export function atomicLog(log: Log<unknown, never>, deletesConsumed: boolean | undefined): AtomicLog {
   return {
     encoding: log.encoding,
     deletesConsumed,
@@ -55,7 +55,7 @@ export function uploadLog(log: Log<unknown, never>, deletesConsumed: boolean | u
  * With a `flaw`, it appends nothing. It still looks at the key, because a deploy can change the schema or a limit between
  * two attempts, and a sender takes 400 or 413 as leave to send the records again under another key.
  */
-export async function appendOnce(log: UploadLog, key: string, payloads: readonly Buffer[], flaw: Error | undefined) {
+export async function appendOnce(log: AtomicLog, key: string, payloads: readonly Buffer[], flaw: Error | undefined) {
   if (flaw !== undefined && !('statusCode' in flaw)) throw flaw
   if (log.waitingBytes > MAX_WAITING_BYTES)
     throw new WalError('WAL_OVERLOADED', 'Too many uploads are waiting for the log. Retry after a pause')
@@ -81,7 +81,7 @@ export async function appendOnce(log: UploadLog, key: string, payloads: readonly
   }
 }
 
-async function create(log: UploadLog, key: string, payloads: readonly Buffer[], flaw?: Error): Promise<number> {
+async function create(log: AtomicLog, key: string, payloads: readonly Buffer[], flaw?: Error): Promise<number> {
   // An empty batch only checks the key.
   if (flaw !== undefined) return log.create(key, []).then(() => Promise.reject(flaw))
   const entries = payloads.map(data => ({ data, key }))
@@ -95,7 +95,7 @@ async function create(log: UploadLog, key: string, payloads: readonly Buffer[], 
 }
 
 /** Returns the index of the key's last entry, if the log still has each of the payloads. */
-async function findStored(log: UploadLog, key: string, payloads: readonly Buffer[]): Promise<number> {
+async function findStored(log: AtomicLog, key: string, payloads: readonly Buffer[]): Promise<number> {
   const encoding = withoutSchema(log.encoding)
   const cursor = log.cursor({ key, from: 'start', live: false, raw: true, skipGaps: true })
   try {
