@@ -1,14 +1,15 @@
 /* Turns lines into entries, by the route of `input: 'lines'` or through `parse`. */
-import { encodeData, lineInputOf } from '../../codec/encodings/encoding.js'
-import { jsonChecker } from '../../codec/encodings/plain-json.js'
-import { repeatsName } from '../../codec/encodings/repeated-name.js'
+import { encodeData } from '../../codec/encodings/encoding.js'
+import { VerbatimLine } from '../../codec/encodings/verbatim.js'
 import type { Log } from '../../core/backend.js'
 import { refusePromise } from '../../core/callbacks.js'
 import { asSentence, reasonOf, WalError } from '../../core/errors.js'
 import { MAX_KEY_BYTES } from '../../core/keys.js'
 import type { EntryInput } from '../../core/types/entries.js'
+import type { LinesOptions } from '../../core/types/write-streams.js'
 import { wrongType } from '../../core/validate.js'
-import { lineConversion, toEntry } from '../../streams/input.js'
+import { createSplitter } from '../../streams/appender.js'
+import { toEntry } from '../../streams/input.js'
 import { LineSplitter } from '../../streams/line-splitter.js'
 import { recordError } from '../../streams/record-error.js'
 import { assertBatchFits } from '../../streams/unstorable.js'
@@ -58,20 +59,14 @@ export class LineConverter {
     this.#parse = parse
     this.#path = path
 
-    const as = parse === undefined ? lineConversion(log.encoding, {}) : 'text'
-    const lineInput = lineInputOf(log.encoding)
-    const isVerbatim = parse === undefined && as === lineInput?.as
-    const encode = (value: unknown) => (isVerbatim ? encodeData(log.encoding, value as never) : log.encode(value))
-    this.#splitter = new LineSplitter({
-      as,
-      isVerbatim,
-      jsonChecker,
+    const options: LinesOptions = {
       maxLineBytes: MAX_LINE_BYTES,
-      lossy: lineInput?.lossy,
-      repeatsName: isVerbatim && lineInput?.validate !== undefined ? repeatsName : undefined,
       onInvalid: (error, bytes) => this.#push({ error, bytes }),
-      validate: value => this.#push(parse === undefined ? this.#checked({ data: encode(value) }) : (value as string)),
-    })
+    }
+    this.#splitter =
+      parse === undefined
+        ? createSplitter(log.encoding, options, value => this.#push(this.#checked({ data: this.#encode(value) })))
+        : new LineSplitter({ ...options, as: 'text', validate: text => this.#push(text as string) })
     // Only the first line of a file can have a byte order mark.
     if (!isAtStart) this.#splitter.lineNumber++
   }
@@ -109,6 +104,11 @@ export class LineConverter {
     } catch (thrown) {
       return { error: recordError(thrown), bytes: Buffer.from(text) }
     }
+  }
+
+  #encode(value: unknown): Uint8Array {
+    const log = this.#log
+    return value instanceof VerbatimLine ? encodeData(log.encoding, value as never) : log.encode(value)
   }
 
   #push(value: Line['value']): void {
