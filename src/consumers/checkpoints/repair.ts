@@ -8,10 +8,9 @@ import { makeDirectory } from '../../file-system/sync-parent.js'
 import { readFile, writeAndClose } from '../../file-system/transfer.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { foreignCheckpointError } from './checkpoint.js'
-import { listConsumers } from './checkpoint-directory.js'
+import { listCheckpoints } from './checkpoint-directory.js'
 import { CheckpointFile, readCheckpoint } from './checkpoint-file.js'
 import { withHint } from './hint.js'
-import { isCheckpointName } from './name.js'
 
 /** The corrupt log whose checkpoints repairWal() copies. */
 export interface RepairSource {
@@ -35,7 +34,7 @@ interface PlannedCheckpoint {
 
 /** Determines where each consumer resumes in the repaired log, and where each read model has started. */
 export async function planCheckpointCopy(source: RepairSource): Promise<PlannedCheckpoint[]> {
-  const names = await listConsumers(source.fs, source.directory, isCheckpointName)
+  const names = await listCheckpoints(source.fs, source.directory)
   return names
     .filter(name => !isShipperName(name))
     .sort()
