@@ -44,7 +44,8 @@ describe('openJetStreamWal()', () => {
 
   it('claims no fsync by default', async () => {
     await using wal = await openJetStreamWal(nats.nc, uniqueName())
-    await walError(wal.sync(), 'WAL_UNSUPPORTED')
+    for (const call of [() => wal.sync(), () => wal.waitForDurable(0)])
+      expect((await walError(call(), 'WAL_UNSUPPORTED')).message).toMatch(/sync_interval: always.*durability: 'disk'/)
   })
 
   it.each([
