@@ -1,7 +1,8 @@
 // Publishes each line of standard input to an MQTT topic, through a broker outage and restarts.
 // Usage: some-sensor | node mqtt.js mqtt://localhost readings outbox-directory
-import { createInterface } from 'node:readline'
+import { pipeline } from 'node:stream/promises'
 import mqtt from 'mqtt'
+import { lines } from 'walrus-wal'
 import { openMqttOutbox } from './mqtt-outbox.js'
 
 const [broker, topic, directory] = process.argv.slice(2)
@@ -12,10 +13,12 @@ client.on('error', error => console.error('MQTT:', error.message))
 const outbox = await openMqttOutbox(client, directory)
 
 async function record(): Promise<void> {
-  for await (const line of createInterface({ input: process.stdin })) {
-    await outbox.publish(topic!, line)
-    console.log(`stored ${outbox.wal.lastIndex}`)
-  }
+  await pipeline(process.stdin, lines({ as: 'bytes' }), async messages => {
+    for await (const message of messages) {
+      await outbox.publish(topic!, message)
+      console.log(`stored ${outbox.wal.lastIndex}`)
+    }
+  })
   // If the input ends, deliver the rest and stop.
   await outbox.uplink.waitForCaughtUp()
   await outbox.close()

@@ -76,7 +76,8 @@ it('delivers every stored message to Mosquitto through outages and kills', async
   // The last one starts during an outage.
   await broker.stop()
   const third = start()
-  third.child.stdin.end('1501\n')
+  // node:readline would split this line at U+2028, and publish an empty message.
+  third.child.stdin.end('\u20281501\n')
   await until(() => third.stdout.includes('stored'))
   await startBroker(cwd, port)
   expect(await third.ended, third.stderr).toBe(0)
