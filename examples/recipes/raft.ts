@@ -22,16 +22,14 @@ export async function openFollower(directory: string, startIndex = 1) {
   // The term and the vote are in a second log, because they must survive a truncation of the first.
   const votes = await openWal(`${directory}-votes`, { encoding: json<HardState>() })
 
-  let hard: HardState = { term: 0, votedFor: null }
-  if (votes.lastIndex > 0) {
-    const newest = await votes.get(votes.lastIndex)
-    hard = newest.data
+  function hard(): HardState {
+    if (votes.committedIndex === 0) return { term: 0, votedFor: null }
+    return votes.getSync(votes.committedIndex).data
   }
 
   /** Raft requires the term and the vote to be durable before any response. */
   async function saveHardState(state: HardState): Promise<void> {
     const index = await votes.append(state)
-    hard = state
 
     // Only the last entry matters, so delete the others now and then.
     if (index % 1_000 === 0) await votes.truncateBefore(index)
@@ -45,9 +43,9 @@ export async function openFollower(directory: string, startIndex = 1) {
   }
 
   async function appendEntries({ term, previous, entries }: Message): Promise<boolean> {
-    const isStaleLeader = term < hard.term
+    const isStaleLeader = term < hard().term
     if (isStaleLeader) return false
-    if (term > hard.term) await saveHardState({ term, votedFor: null })
+    if (term > hard().term) await saveHardState({ term, votedFor: null })
 
     // The leader must try again from an earlier index.
     if (!hasEntry(previous.index, previous.term)) return false
@@ -81,7 +79,7 @@ export async function openFollower(directory: string, startIndex = 1) {
     await Promise.all([wal.close(), votes.close()])
   }
 
-  return { wal, receive, close, hard: () => hard }
+  return { wal, receive, close, hard }
 }
 
 // Usage

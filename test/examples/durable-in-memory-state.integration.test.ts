@@ -125,10 +125,11 @@ it('restores a backup that the writer took, and an archive with the snapshots th
     const index = await wal.append({ id: `${n}`, words: ['tea'] })
     ids.add(`${n}`)
     if (n % 10 !== 0) continue
+    const { retainFrom } = await local.prune(wal, { keep: 1 })
+    await shipper.waitForShipped(retainFrom - 1)
+    await wal.truncateBefore(retainFrom)
     const { path } = await local.save(wal, index, state)
-    await shipper.waitForShipped(index)
     cpSync(path, join(root, 'restored/snapshots', basename(path)))
-    await wal.truncateBefore((await local.prune(wal)).retainFrom)
   }
   await shipper.close()
   await restoreWal(archive, join(root, 'restored/log'))

@@ -1,0 +1,221 @@
+// Runs the programs of durable-in-memory-state.md, taken from its text, on a simulated disk.
+import { pipeline } from 'node:stream/promises'
+import { transformSync } from 'rolldown/utils'
+import { expect, it } from 'vitest'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
+import { Random } from '../../src/extensions/testing/simulation/random.js'
+import { command, json, openWal, snapshotStore, type Wal, WalError, type WalOptions } from '../../src/index.js'
+import { IS_SOAK } from '../helpers/tier.js'
+import { turns } from '../helpers/waiting.js'
+import { sample } from './programs.js'
+
+type Posting = { id: string; words: string[] }
+interface SearchIndex {
+  search(word: string): string[]
+  add(id: string, text: string): Promise<unknown>
+  checkpoint(): Promise<void>
+  close(): Promise<void>
+}
+type App = SearchIndex & { wal: Wal<Posting> }
+
+const logger = { debug() {}, info() {}, warn() {}, error() {} }
+
+/** Returns a function that starts the sample with `marker`, and resolves with the expression `result` and the log. */
+function program<Result>(marker: string, result: string) {
+  const [source] = sample('guides/durable-in-memory-state.md', marker).split('// Usage')
+  const { code } = transformSync('sample.ts', source!)
+  const body = code.replace(/^import .*|^export /gm, '')
+  const run = new Function(`return async ({ json, openWal, snapshotStore }) => { ${body}; return ${result} }`)()
+
+  return async (fileSystem: SimulatedFileSystem, extra: WalOptions = {}): Promise<Result> => {
+    let wal: unknown
+    const app = await run({
+      json,
+      async openWal(_: string, options: WalOptions) {
+        wal = await openWal('/log', { ...options, fileSystem, logger, segmentMaxBytes: 8192, ...extra })
+        return wal
+      },
+      snapshotStore: (path: string, options?: object) => snapshotStore(path, { ...options, fileSystem }),
+    })
+    return { ...app, wal }
+  }
+}
+
+const startIndex = program<App>('openSearchIndex', "openSearchIndex('')")
+const startShop = program<{
+  order(id: string, quantity: number): Promise<string>
+  state: { stock: number }
+  wal: Wal<unknown>
+}>('outcomes', '{ order, state }')
+
+const WORDS = ['green', 'black', 'white']
+const WRITES: ((app: App, next: () => Posting, options: { signal?: AbortSignal }) => Promise<unknown>)[] = [
+  (app, next) => {
+    const { id, words } = next()
+    return app.add(id, words.join(' '))
+  },
+  ({ wal }, next, options) => wal.append(next(), options),
+  async ({ wal }, next, options) => wal.append(next(), options),
+  ({ wal }, next, options) => wal.appendBatch([next(), next()], options),
+  ({ wal }, next, options) => wal.appendEntries([{ data: next(), key: 'key' }], options),
+  ({ wal }, next, options) => wal.deleteKey('key', next(), options),
+  ({ wal }, next, options) => wal.waitForCommit(wal.submit(next()), options),
+  ({ wal }, next, options) => command(wal, ({ append }) => append('other', next()), options),
+  ({ wal }, next) => pipeline([next(), next()], wal.writable()),
+  ({ wal }, next) => {
+    const data = next()
+    return pipeline([data], wal.atomicWritable({ idempotencyKey: data.id }))
+  },
+  ({ wal }, next, options) => {
+    const transaction = wal.transaction()
+    transaction.append(next())
+    transaction.append(next())
+    return transaction.commit(options)
+  },
+]
+
+/** One log through many starts. It keeps a copy of the entries, because the program deletes them. */
+class Trial {
+  readonly errorCodes = new Set<string>()
+  readonly #random: Random
+  readonly #entries: Posting[] = []
+  readonly #acknowledged: string[] = []
+  #disk = new SimulatedFileSystem()
+  #lastId = 0
+
+  constructor(seed: number) {
+    this.#random = new Random(seed)
+  }
+
+  /** Starts the program, checks its state, lets it work, and ends it. Resolves with the first index at the start. */
+  async runOnce(): Promise<number> {
+    const random = this.#random
+    const disk = this.#disk
+    const sync = random.chance(0.7) ? 'always' : 'never'
+    const app = await startIndex(disk, { sync, reserveBytes: 32_768 })
+    const { wal } = app
+    const { firstIndex } = wal
+    this.#entries.splice(firstIndex - 1)
+    this.#expectFold(app)
+    const stored = new Set(this.#entries.map(({ id }) => id))
+    expect(this.#acknowledged.filter(id => !stored.has(id))).toEqual([])
+    // An entry that is applied twice leaves no trace in a Set, so the snapshot must have exactly one id per entry.
+    const snapshot = await snapshotStore<Map<string, Set<string>>>('/snapshots', { fileSystem: disk }).load(wal)
+    if (snapshot) expect([...snapshot.state.values()].reduce((sum, { size }) => sum + size, 0)).toBe(snapshot.index)
+
+    const truncateBefore = wal.truncateBefore.bind(wal)
+    wal.truncateBefore = index => {
+      this.#copyEntries(wal)
+      return truncateBefore(index)
+    }
+    wal.on('pause', async () => {
+      await turns(2)
+      disk.capacityBytes = Infinity
+      await wal.resume().catch(this.#noteError)
+    })
+
+    if (random.chance(0.3)) disk.capacityBytes = disk.usedBytes + 4096 * random.below(3)
+    if (random.chance(0.7)) disk.crashAt(disk.operations + 1 + random.below(70))
+    for (let round = 0; round < 3 && !disk.crashed; round++) {
+      const work = Array.from({ length: 4 }, () => this.#write(app, sync === 'always'))
+      if (random.chance(0.6)) work.push(turns(random.below(3)).then(app.checkpoint))
+      await Promise.all(work.map(promise => promise.catch(this.#noteError)))
+      if (!disk.crashed && wal.status === 'open' && random.chance(0.5)) this.#expectFold(app)
+    }
+
+    if (random.chance(0.3)) await app.close().catch(this.#noteError)
+    const seed = random.below(20)
+    this.#disk = random.chance(0.7) ? disk.crash({ seed }) : disk.kill({ seed })
+    this.#disk.capacityBytes = Infinity
+    await app.close().catch(this.#noteError)
+    return firstIndex
+  }
+
+  async #write(app: App, isDurable: boolean): Promise<void> {
+    const random = this.#random
+    const ids: string[] = []
+    const next = () => {
+      ids.push(`${++this.#lastId}`)
+      return { id: ids.at(-1)!, words: [WORDS[random.below(WORDS.length)]!] }
+    }
+    await turns(random.below(2))
+    const controller = new AbortController()
+    const options = random.chance(0.5) ? { signal: controller.signal } : {}
+    const written = WRITES[random.below(WRITES.length)]!(app, next, options)
+    if (random.chance(0.3)) controller.abort()
+    await written
+    if (isDurable) this.#acknowledged.push(...ids)
+  }
+
+  readonly #noteError = (error: Error): void => {
+    if (error instanceof WalError) this.errorCodes.add(error.code)
+    else if (error.name !== 'AbortError') throw error
+  }
+
+  #copyEntries(wal: Wal<Posting>): void {
+    while (this.#entries.length < wal.committedIndex) this.#entries.push(wal.getSync(this.#entries.length + 1).data)
+  }
+
+  #expectFold(app: App): void {
+    this.#copyEntries(app.wal)
+    for (const word of WORDS) {
+      const ids = this.#entries.filter(({ words }) => words.includes(word)).map(({ id }) => id)
+      expect(app.search(word).join()).toBe(ids.join())
+    }
+  }
+}
+
+const seeds = Array.from({ length: IS_SOAK ? 100 : 5 }, (_, seed) => seed)
+it.each(seeds)('equals a fold of the log through 200 starts with faults (seed %i)', async seed => {
+  const trial = new Trial(seed)
+  let firstIndex = 0
+  for (let start = 0; start < 200; start++) firstIndex = await trial.runOnce()
+  expect(firstIndex).toBeGreaterThan(500)
+  expect([...trial.errorCodes]).toEqual(expect.arrayContaining(['WAL_NO_SPACE', 'WAL_OUTCOME_UNKNOWN', 'WAL_IO']))
+  expect(trial.errorCodes).not.toContain('WAL_INVALID_OPTION')
+})
+
+it('needs no more space than three snapshots after a kill or power cut at any step of a checkpoint', async () => {
+  const disk = new SimulatedFileSystem()
+  const ids = Array.from({ length: 50 }, (_, n) => `${n}`.padEnd(4000))
+  const snapshotBytes = ids.join().length
+  async function work(app: App) {
+    for (let round = 0; round < 2; round++) {
+      await app.add('other', 'coffee')
+      await app.checkpoint()
+    }
+    await app.close()
+  }
+  const first = await startIndex(disk)
+  for (const id of ids) await first.add(id, 'tea')
+  await work(first)
+  // There are two snapshots already, and the log needs some room too.
+  const limitBytes = disk.usedBytes + 1.5 * snapshotBytes
+
+  const second = await startIndex(disk)
+  const images: SimulatedFileSystem[] = []
+  disk.onOperation = () => images.push(disk.killImage({ seed: 1 }), disk.crashImage({ seed: images.length }))
+  await work(second)
+
+  expect(images.length).toBeGreaterThan(20)
+  for (const image of images) {
+    let peakBytes = 0
+    image.onOperation = () => (peakBytes = Math.max(peakBytes, image.usedBytes))
+    const app = await startIndex(image)
+    expect(app.search('tea')).toEqual(ids)
+    await work(app)
+    expect(peakBytes).toBeLessThan(limitBytes)
+  }
+})
+
+it('tells each caller the outcome of its own order, also if it repeats the order after a crash', async () => {
+  let disk = new SimulatedFileSystem()
+  for (let start = 0; start < 2; start++) {
+    const { order, state, wal } = await startShop(disk)
+    const outcomes = await Promise.all([order('a', 4), order('a', 4), order('b', 7), order('c', 5)])
+    expect(outcomes).toEqual(['accepted', 'accepted', 'rejected', 'accepted'])
+    expect(state.stock).toBe(1)
+    disk = disk.crashImage({ seed: 0 })
+    await wal.close()
+  }
+})
