@@ -2,7 +2,7 @@
 import { isRefusedPromise } from '../core/callbacks.js'
 import { messageOf, WalError } from '../core/errors.js'
 
-const RECORD_ERRORS: readonly unknown[] = ['WAL_INVALID_ENTRY', 'WAL_ENTRY_TOO_LARGE', 'WAL_BATCH_TOO_LARGE']
+export const RECORD_ERRORS: readonly unknown[] = ['WAL_INVALID_ENTRY', 'WAL_ENTRY_TOO_LARGE', 'WAL_BATCH_TOO_LARGE']
 
 /** Returns the error for `onInvalid` if the record itself is at fault. Rethrows any other error. */
 export function recordError(thrown: unknown): WalError {
