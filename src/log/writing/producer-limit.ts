@@ -4,7 +4,7 @@ import type { Logger } from '../../core/types/opening.js'
 import { nextTick } from '../../util/timers.js'
 
 const WARNING_SHARE = 0.8
-const ADVICE = `Call deleteProducer() only for a source that will never be sent again, because a repeat would then be stored twice. Keep the ids that begin with '${FILE_PRODUCER_PREFIX}'. For uploads and requests, use a key with expectedVersion: 0 instead, which detects a repeat for as long as the log keeps its entries.`
+const ADVICE = `Call deleteProducer() only for a source that will never be sent again, because a repeat would then be stored twice. Keep the ids that begin with '${FILE_PRODUCER_PREFIX}'. For uploads and requests, use atomicWritable() instead, which detects a repeat for as long as the log keeps its entries.`
 
 /** Refuses a producer beyond MAX_PRODUCERS, and warns before that. */
 export class ProducerLimit {

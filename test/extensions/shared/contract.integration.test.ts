@@ -4,6 +4,7 @@ import { type ShareOptions, shareWal } from '../../../src/extensions/shared/inde
 import { type Encoding, text, type Wal } from '../../../src/index.js'
 import { IS_WINDOWS } from '../../helpers/platform.js'
 import { appendSuite } from '../../system/contract/append-suite.js'
+import { atomicWritableSuite } from '../../system/contract/atomic-writable-suite.js'
 import { deletionSuite } from '../../system/contract/deletion-suite.js'
 import { emptyBatchSuite } from '../../system/contract/empty-batch-suite.js'
 import { type Fixture, realFixtures } from '../../system/contract/fixture.js'
@@ -78,6 +79,7 @@ describe.runIf(!IS_WINDOWS)('a client of a shared log', () => {
     producersSuite,
     emptyBatchSuite,
     ingestionSuite,
+    atomicWritableSuite,
     readSuite,
     resumeSuite,
     reverseSuite,

@@ -5,6 +5,7 @@ import { abortSuite } from './abort-suite.js'
 import { aggregatesSuite } from './aggregates-suite.js'
 import { appendSuite } from './append-suite.js'
 import { asyncContextSuite } from './async-context-suite.js'
+import { atomicWritableSuite } from './atomic-writable-suite.js'
 import { backpressureSuite } from './backpressure-suite.js'
 import { barrierSuite } from './barrier-suite.js'
 import { busyWriterSuite } from './busy-writer-suite.js'
@@ -50,6 +51,7 @@ export function basicSuites(createFixture: FixtureFactory): void {
   producersSuite(createFixture)
   emptyBatchSuite(createFixture)
   ingestionSuite(createFixture)
+  atomicWritableSuite(createFixture)
   readSuite(createFixture)
   resumeSuite(createFixture)
   reverseSuite(createFixture)
