@@ -99,15 +99,13 @@ async function request({ address }, path, options) {
 }
 
 const findWriter = () => Promise.any(hosts.map(host => request(host, '/health').then(() => host)))
-const readTotals = () => retry('read the totals', async () => JSON.parse(await request(await findWriter(), '/totals')))
-const sum = totals => totals.reduce((all, [, sold]) => all + sold, 0)
 
-/** Each attempt sends the whole body. Resolves with the host that has acknowledged it. */
-function upload(name, createBody) {
-  const id = `${Date.now()}-${name}`
-  return retry(`upload ${name}`, async () => {
+/** Each attempt sends the same key and body. Resolves with the host that has acknowledged them. */
+function send(key, sales) {
+  const body = sales.map(sale => `${JSON.stringify(sale)}\n`).join('')
+  return retry(`send ${key}`, async () => {
     const writer = await findWriter()
-    await request(writer, `/uploads/${id}`, { method: 'PUT', body: createBody(), duplex: 'half' })
+    await request(writer, '/sales', { method: 'POST', headers: { 'idempotency-key': key }, body })
     return writer
   })
 }
@@ -116,22 +114,8 @@ function upload(name, createBody) {
 
 const flights = JSON.parse(readFileSync(new URL('../data/flights-20k.json', import.meta.resolve('vega-datasets'))))
 const tickets = flights.map(flight => ({ item: `${flight.origin}-${flight.destination}`, ...flight }))
-const input = [...tickets]
-const toLine = sale => `${JSON.stringify(sale)}\n`
-
-/** Holds the upload back, so that it is under way at each kill. */
-let released = 0
-async function* ticketLines() {
-  for (let sent = 0; sent < tickets.length; sent += 100) {
-    while (sent >= released) await sleep(50)
-    yield Buffer.from(
-      tickets
-        .slice(sent, sent + 100)
-        .map(toLine)
-        .join(''),
-    )
-  }
-}
+const PART_SIZE = 500
+const sendPart = part => send(`tickets/${part}`, tickets.slice(part * PART_SIZE, (part + 1) * PART_SIZE))
 
 async function findNatsLeader() {
   const connection = await connect({ servers })
@@ -144,17 +128,15 @@ async function findNatsLeader() {
   }
 }
 
-async function killDuringUpload(role, find) {
-  released += 7000
-  while (sum((await readTotals()).sqlite) < released - 3500) await sleep(50)
-
+/** Also repeats the previous part, as a client would if the kill had lost its answer. */
+async function sendThroughKill(part, role, find) {
   const { name } = await retry(`find ${role}`, find)
   const killedAt = performance.now()
   processes.get(name).kill('SIGKILL')
   console.log(`Killed ${role}, ${name}.`)
 
-  input.push({ item: 'tea' })
-  const writer = await upload(`after-${name}`, () => toLine({ item: 'tea' }))
+  await sendPart(part - 1)
+  const writer = await sendPart(part)
   console.log(
     `  Writes paused for ${((performance.now() - killedAt) / 1000).toFixed(1)} s. The writer is ${writer.name}.`,
   )
@@ -169,18 +151,20 @@ function readAllTotals() {
 
 await readAllTotals()
 const { name: firstWriter } = await retry('find the writer', findWriter)
-console.log(`Piping a ticket for each of ${tickets.length} real flights into ${firstWriter}.`)
-const uploading = upload('tickets', ticketLines)
-await killDuringUpload('the writer', findWriter)
-await killDuringUpload('the NATS leader', findNatsLeader)
-released = Infinity
-await uploading
+console.log(`Piping a ticket for each of ${tickets.length} real flights into ${firstWriter}, in parts.`)
+for (let part = 0; part * PART_SIZE < tickets.length; part++) {
+  if (part === 10) await sendThroughKill(part, 'the writer', findWriter)
+  else if (part === 25) await sendThroughKill(part, 'the NATS leader', findNatsLeader)
+  else await sendPart(part)
+}
 
 const expected = new Map()
-for (const { item } of input) expected.set(item, (expected.get(item) ?? 0) + 1)
+for (const { item } of tickets) expected.set(item, (expected.get(item) ?? 0) + 1)
 for (const { sqlite, rxjs } of await readAllTotals()) {
   deepStrictEqual(new Map(sqlite), expected)
   deepStrictEqual(new Map(rxjs), expected)
 }
-console.log(`The views of the writer and the standby match the input: ${input.length} sales of ${expected.size} items.`)
+console.log(
+  `The views of the writer and the standby match the input: ${tickets.length} sales of ${expected.size} items.`,
+)
 process.exit(0)

@@ -33,7 +33,7 @@ it('kills the writer and the NATS leader, checks the views, and cleans up', { ti
   const script = startScript()
   expect(await script.ended, script.output).toEqual({ code: 0, leftFiles: [] })
   expect(script.output).toMatch(/Killed the writer.*paused for \d.*Killed the NATS leader.*paused for \d/s)
-  expect(script.output).toContain('match the input: 20002 sales')
+  expect(script.output).toContain('match the input: 20000 sales')
 })
 
 it.for([
