@@ -62,7 +62,7 @@ describe.for(Object.entries(PROGRAMS))("the guide's program with %s", ([way, cod
 
     await Promise.all(hosts.map(host => host.kill()))
     await using log = await followJetStreamWal(connection, 'sales', { encoding: json() })
-    const stored = new Set((await log.replay().toArray()).map(({ key }) => key))
+    const stored = new Set((await log.replay().toArray()).map(({ key }) => key?.replace('upload::', '')))
     expect(hosts.flatMap(writesOf).filter(({ key }) => !stored.has(key))).toEqual([])
   })
 })

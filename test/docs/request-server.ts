@@ -1,0 +1,27 @@
+// Builds server processes from the samples of the ingestion guide.
+import { expect } from 'vitest'
+import { eventually } from '../extensions/jetstream/helpers.js'
+import { startProgram } from '../extensions/pino/app.js'
+import { sample } from './programs.js'
+
+export const PAGE = 'guides/exactly-once-ingestion.md'
+
+/** Fails if the guide no longer has the text. */
+export function replace(code: string, text: string, replacement: string): string {
+  expect(code).toContain(text)
+  return code.replace(text, replacement)
+}
+
+/** The guide's first sample, and the handler that contains `marker`. */
+export function serverCode(marker = 'const server ='): string {
+  return sample(PAGE, 'function store(') + replace(sample(PAGE, marker), '8080', 'Number(process.argv[2])')
+}
+
+/** Resolves once the server answers. */
+export async function startServer(cwd: string, port: number) {
+  const program = startProgram(cwd, 'main.mjs', String(port))
+  const answers = () => fetch(`http://127.0.0.1:${port}`, { headers: { connection: 'close' } }).catch(() => false)
+  await eventually(() => program.child.exitCode !== null || answers())
+  expect(program.child.exitCode, program.stderr).toBeNull()
+  return program
+}

@@ -1,0 +1,181 @@
+// Sends a file to the ingestion guide's server with the guide's script. It has 100 MB in a soak run, and otherwise 4 MB.
+import { spawn } from 'node:child_process'
+import { randomInt } from 'node:crypto'
+import { once } from 'node:events'
+import { readFileSync, writeFileSync } from 'node:fs'
+import { createServer } from 'node:http'
+import { join } from 'node:path'
+import { buffer, text } from 'node:stream/consumers'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { jetstreamManager } from '@nats-io/jetstream'
+import { beforeAll, expect, it, onTestFinished } from 'vitest'
+import { followWal, json, type WalReader } from 'walrus-wal'
+import { followJetStreamWal } from 'walrus-wal/jetstream'
+import { workingDirectory } from '../examples/harness.js'
+import { eventually, startNodes } from '../extensions/jetstream/helpers.js'
+import { freePort } from '../extensions/jetstream/server.js'
+import { startProgram } from '../extensions/pino/app.js'
+import { requireTools } from '../helpers/machine.js'
+import { fromRoot } from '../helpers/project.js'
+import { IS_SOAK } from '../helpers/tier.js'
+import { sample, writeProgram } from './programs.js'
+import { PAGE, replace, serverCode, startServer } from './request-server.js'
+
+const SCRIPT = /```sh\n(.*?)```/s.exec(readFileSync(fromRoot('docs', PAGE), 'utf8'))![1]!
+const PARTS = IS_SOAK ? 250 : 10
+const LINES = PARTS * 2000
+const encoding = json<{ item: string }>()
+
+/** A line has 200 bytes. */
+const itemOf = (n: number) => String(n).padEnd(188, '.')
+const fileOf = (lines: number) => Array.from({ length: lines }, (_, n) => `{"item":"${itemOf(n)}"}\n`).join('')
+
+beforeAll(() => requireTools('curl'))
+
+function startClient(cwd: string, port: number) {
+  const args = ['-c', SCRIPT, 'upload.sh', 'sales.ndjson', 'monday', `http://127.0.0.1:${port}/sales`]
+  const child = spawn('sh', args, { cwd, detached: true, env: { PATH: process.env['PATH'] } })
+  function kill(): void {
+    if (child.exitCode === null && child.signalCode === null) process.kill(-child.pid!, 'SIGKILL')
+  }
+  onTestFinished(kill)
+  const ended = Promise.all([once(child, 'close'), text(child.stderr)]).then(([[code], errors]) => ({ code, errors }))
+  return { kill, ended }
+}
+
+/** Runs a server under a supervisor, which restarts it until `stop()`. */
+async function startHost(code: string) {
+  const [cwd, port] = [writeProgram(code), await freePort()]
+  let isStopped = false
+  let program = start()
+  function start() {
+    const started = startProgram(cwd, 'main.mjs', String(port))
+    // Hooks run in reverse order, so this one precedes the program's kill.
+    onTestFinished(() => void (isStopped = true))
+    void started.ended.then(() => {
+      if (!isStopped) program = start()
+    })
+    return started
+  }
+  function stop() {
+    isStopped = true
+    program.child.kill('SIGTERM')
+    return program.ended
+  }
+  return { cwd, port, stop, kill: () => program.kill() }
+}
+
+type Host = Awaited<ReturnType<typeof startHost>>
+type Fault = (writer: Host) => unknown
+
+/**
+ * Uploads through a load balancer that causes the faults, and also kills the client. Each fault occurs twice: once during
+ * a request, and once after a part is stored, whose answer is then lost.
+ */
+async function uploadThrough(hosts: Host[], serverFaults: Fault[]): Promise<void> {
+  const faults = [...serverFaults, () => client.kill()]
+  const plan = faults.flatMap(fault => [{ during: fault }, { after: fault }])
+  const partsPerFault = Math.floor(PARTS / (plan.length + 1))
+  const keys: string[] = []
+  let writer = hosts[0]!
+
+  async function forward(key: string, body: Buffer): Promise<number> {
+    const init = { method: 'POST', headers: { 'idempotency-key': key }, body }
+    for (const host of hosts) {
+      const answer = await fetch(`http://127.0.0.1:${host.port}/sales`, init).catch(() => undefined)
+      if (answer === undefined) continue
+      writer = host
+      return answer.status
+    }
+    return 503
+  }
+
+  const port = await freePort()
+  const balancer = createServer(async (request, response) => {
+    const key = String(request.headers['idempotency-key'])
+    const body = await buffer(request)
+    const isNew = key !== keys.at(-1)
+    if (isNew) keys.push(key)
+    const step = isNew && keys.length > 1 && keys.length % partsPerFault === 0 ? plan.shift() : undefined
+
+    if (step?.after) {
+      await eventually(async () => (await forward(key, body)) === 200)
+      await step.after(writer)
+      response.destroy()
+    } else {
+      const failing = step && sleep(randomInt(30)).then(() => step.during(writer))
+      const [status] = await Promise.all([forward(key, body), failing])
+      response.writeHead(status).end()
+    }
+  }).listen(port, '127.0.0.1')
+  onTestFinished(() => balancer.close().closeAllConnections())
+
+  const cwd = workingDirectory()
+  writeFileSync(join(cwd, 'sales.ndjson'), fileOf(LINES))
+  let client = startClient(cwd, port)
+  while ((await client.ended).code === null) client = startClient(cwd, port)
+  const { code, errors } = await client.ended
+  expect(code, errors).toBe(0)
+  expect(plan).toEqual([])
+  expect(keys, 'the client must not go back to a confirmed part').toHaveLength(PARTS)
+}
+
+async function expectLines(log: WalReader<{ item: string }>, lines: number): Promise<void> {
+  let count = 0
+  for await (const { data } of log.replay()) expect(data.item).toBe(itemOf(count++))
+  expect(count).toBe(lines)
+}
+
+it('stores each line once on one host, through kills of the server and the client', async () => {
+  const host = await startHost(serverCode() + sample(PAGE, 'SIGTERM'))
+  await uploadThrough([host], [writer => writer.kill()])
+  await host.stop()
+  await using log = await followWal(join(host.cwd, 'sales'), { encoding })
+  await expectLines(log, LINES)
+})
+
+it('stores each line once on three hosts, through kills of the writer, the NATS leader and the client', async () => {
+  const nodes = await startNodes(3)
+  const { nc } = nodes[0]!
+  const open = sample('guides/jetstream.md', 'await openJetStreamWal(')
+    .replace("import { json } from 'walrus-wal'", '')
+    .replace(/\b422([234])\b/g, (_, digit) => String(nodes[digit - 2]!.server.port))
+    .replace('json()', 'json({ schema })')
+  const code = replace(serverCode(), "const wal = await openWal('sales', { encoding: json({ schema }) })", open)
+  const hosts = await Promise.all(nodes.map(() => startHost(code)))
+
+  async function findLeader() {
+    const { cluster } = await (await jetstreamManager(nc)).streams.info('WAL_sales')
+    return nodes.find(({ server }) => cluster?.leader === `server-${server.port}`)?.server
+  }
+  async function restartLeader(): Promise<void> {
+    const leader = await eventually(() => findLeader().catch(() => undefined))
+    await leader.kill()
+    await leader.start()
+  }
+
+  await uploadThrough(hosts, [writer => writer.kill(), restartLeader])
+  await Promise.all(hosts.map(host => host.stop()))
+  await using log = await followJetStreamWal(nc, 'sales', { encoding })
+  await expectLines(log, LINES)
+})
+
+it('stops at a refused part, continues once it is corrected, and fails for another file under the same id', async () => {
+  const [cwd, port] = [writeProgram(serverCode() + sample(PAGE, 'SIGTERM')), await freePort()]
+  const server = await startServer(cwd, port)
+  const upload = () => startClient(cwd, port).ended
+  writeFileSync(join(cwd, 'sales.ndjson'), fileOf(4001).replace('"item":"3000.', '"typo":"3000.'))
+  const refused = await upload()
+  expect(refused).toEqual({ code: 1, errors: expect.stringContaining('aaab: 400') })
+
+  const part = join(cwd, refused.errors.split(':')[0]!)
+  writeFileSync(part, readFileSync(part, 'utf8').replace('typo', 'item'))
+  expect([await upload(), await upload()]).toMatchObject([{ code: 0 }, { code: 0 }])
+
+  writeFileSync(join(cwd, 'sales.ndjson'), fileOf(1))
+  expect(await upload()).toEqual({ code: 1, errors: expect.stringContaining('aaaa: 422') })
+  server.child.kill('SIGTERM')
+  await server.ended
+  await using log = await followWal(join(cwd, 'sales'), { encoding })
+  await expectLines(log, 4001)
+})
