@@ -66,7 +66,7 @@ async function openAll(reader: ReaderSetUp['reader'], kinds: Record<string, Open
 }
 
 /** Which deleted entries a reader from 'start' or a timestamp may pass. */
-export function startSuite(setUp: () => Promise<ReaderSetUp>): void {
+export function startSuite(setUp: () => Promise<ReaderSetUp>, { canReset = true } = {}): void {
   test('a reader passes the entries from before its call that are deleted before its first read', async () => {
     const { writer, reader } = await setUp()
     await writer.appendBatch([1, 2, 3], { key })
@@ -86,14 +86,12 @@ export function startSuite(setUp: () => Promise<ReaderSetUp>): void {
     for (const { name, source } of readers) expect(await outcomeOf(source), name).toBe('WAL_TRUNCATED')
   })
 
-  test.each<[string, (writer: Wal<unknown>) => Promise<unknown>]>([
-    ['truncateBefore()', writer => writer.truncateBefore(3)],
-    ['reset()', writer => writer.reset(100)],
-  ])('a tail of an empty log delivers the first entry or fails, if %s deletes it', async (_, remove) => {
+  const removals = canReset ? (['truncateBefore', 'reset'] as const) : (['truncateBefore'] as const)
+  test.each(removals)('a tail of an empty log delivers the first entry or fails, if %s() deletes it', async remove => {
     const { writer, reader } = await setUp()
     const readers = await openAll(reader, tails)
     await writer.appendBatch([1, 2], { key })
-    await remove(writer)
+    await writer[remove](3)
     await writer.append(3, { key })
     await catchUp(reader)
     for (const { name, source } of readers) expect([1, 'WAL_TRUNCATED'], name).toContain(await outcomeOf(source))

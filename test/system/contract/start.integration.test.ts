@@ -11,9 +11,10 @@ const track = closeAfterEach()
 const encoding = json()
 
 describe.each(['writer', 'follower'])('on a JetStream %s', role => {
-  startSuite(async () => {
+  async function setUp() {
     const name = uniqueName()
     const writer = track(await openJetStreamWal(nats.nc, name, { encoding }))
     return { writer, reader: role === 'writer' ? writer : track(await followJetStreamWal(nats.nc, name, { encoding })) }
-  })
+  }
+  startSuite(setUp, { canReset: false })
 })
