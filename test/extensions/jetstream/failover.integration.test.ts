@@ -4,11 +4,13 @@ import type { NatsConnection } from '@nats-io/transport-node'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { followJetStreamWal, openJetStreamWal } from '../../../src/extensions/jetstream/index.js'
 import { json } from '../../../src/index.js'
+import { isSuccess, send } from '../../helpers/atomic-writes.js'
 import { assertBuildIsFresh } from '../../helpers/project.js'
 import { IS_SOAK } from '../../helpers/tier.js'
 import { walError } from '../../helpers/waiting.js'
 import { range } from '../../system/contract/fixture.js'
 import { NatsCluster } from './cluster.js'
+import { Gate, intercept } from './connections.js'
 import { extractProgram, Program } from './guide-programs.js'
 import { eventually, openWriter, storedData } from './helpers.js'
 import { Load } from './load.js'
@@ -61,6 +63,41 @@ it('loses, duplicates and reorders nothing while servers are killed, with retent
   await load.stop()
   load.check(await storedData(connection, 'log'))
   console.log(load.summary)
+})
+
+it('stores each atomicWritable() once if it is retried after the loss of the writer and the leader', {
+  timeout: 120_000,
+}, async () => {
+  const { cluster, connection } = await startCluster(false)
+  const settings = { requestTimeoutMs: 2000, readCacheBytes: 1 }
+  const recordsOf = (key: string) => range(1, 3).map(n => `${key} ${n}`)
+  const responses = new Gate()
+  const delayed = intercept(await cluster.connect(), (_, request) => request().finally(() => responses.pass()))
+  const old = await openWriter(delayed, 'log', settings)
+  const leader = await findLeader(connection)
+  expect(await send(old, 'answered', recordsOf('answered'))).toBe('stored 1-3')
+
+  // The cluster stores one request without the writer knowing. Others are on their way when the leader dies.
+  responses.isClosed = true
+  const keys = ['unanswered', ...range(1, 10).map(n => `racing-${n}`)]
+  const attempts = [send(old, keys[0], recordsOf(keys[0]!))]
+  await eventually(async () => (await storedData(connection, 'log')).length === 6)
+  attempts.push(...keys.slice(1).map(key => send(old, key, recordsOf(key))))
+  await cluster.kill(leader)
+
+  const wal = await openWriter(connection, 'log', settings)
+  responses.open()
+  const retries = await Promise.all(keys.map(key => send(wal, key, recordsOf(key))))
+  expect(retries[0]).toBe('duplicate 4-6')
+  expect(retries.filter(answer => !isSuccess(answer))).toEqual([])
+  for (const [i, answer] of (await Promise.all(attempts)).entries()) {
+    if (isSuccess(answer)) expect(retries[i]).toBe(String(answer).replace('stored', 'duplicate'))
+    else expect(['WAL_FAILED', 'WAL_OUTCOME_UNKNOWN']).toContain(answer)
+  }
+
+  expect(await send(wal, 'answered', recordsOf('answered'))).toBe('duplicate 1-3')
+  expect(await send(wal, 'unanswered', recordsOf('other'))).toBe(422)
+  expect(await storedData(connection, 'log')).toEqual(['answered', ...keys].flatMap(recordsOf))
 })
 
 if (IS_SOAK)

@@ -3,6 +3,7 @@ import { delivery } from './delivery/application.js'
 import { pino } from './pino/application.js'
 import { projection } from './projection/application.js'
 import { Random } from './random.js'
+import { requests } from './requests/application.js'
 import { type Application, Run, type RunOptions, type Scenario } from './run.js'
 import { snapshots } from './snapshots/application.js'
 
@@ -12,6 +13,7 @@ const APPLICATIONS: Record<string, Application<object>> = {
   snapshots,
   pino,
   projection,
+  requests,
 }
 
 export function applicationOf(name: string): Application<object> {

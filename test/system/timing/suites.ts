@@ -1,3 +1,4 @@
+import { atomicSuite } from './atomic-suite.js'
 import { backpressureSuite } from './backpressure-suite.js'
 import type { Tier } from './cells.js'
 import { interruptionSuite } from './interruption-suite.js'
@@ -9,6 +10,7 @@ import { sleeperSuite } from './sleeper-suite.js'
 import { waitSuite } from './wait-suite.js'
 
 export function timingSuites(tier: Tier): void {
+  atomicSuite(tier)
   backpressureSuite(tier)
   interruptionSuite(tier)
   readerSuite(tier)

@@ -31,6 +31,8 @@ export class World {
   readonly truncatesHead: boolean
   /** The uploads with a producer, which any process may repeat. */
   readonly uploads: Upload[] = []
+  /** The inputs of atomicWritable(), which any process may repeat. */
+  readonly requests: Value[][] = []
   /** The application has allowed the deletion of the entries up to here. */
   releasedIndex = 0
   nextId = 1
