@@ -34,3 +34,12 @@ test('a reader that remembers its slots gets what a new read gets, also from cor
   })
   await fc.assert(property, { numRuns: 60 })
 })
+
+test('a slot that has not changed is decoded once', async () => {
+  const fs = new SimulatedFileSystem()
+  await TwoSlotFile.create(fs, '/a', MAGIC, Uint8Array.of(1), { sync: false })
+  const reader = new TwoSlotReader(fs, '/a', MAGIC)
+  const [first, second] = [reader.readSync(), reader.readSync()].map(read => read.kind === 'ok' && read.payload)
+  expect(first).toHaveLength(1)
+  expect(second).toBe(first)
+})
