@@ -1,10 +1,13 @@
 // Usage: npm run soak -- allocations
 // Prints the bytes allocated per entry by common calls, and exits with 1 if a call exceeds its limit. The script's V8
 // flags make the young generation large enough to avoid any collection, so that heap growth equals allocation.
+// It then does the same for the bytes that a finished stream leaves in the old generation.
+import { spawnSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { PerformanceObserver } from 'node:perf_hooks'
+import { fileURLToPath } from 'node:url'
 import { openWal } from '../dist/index.js'
 
 /** Bytes per entry, with headroom above the highest value measured on Node.js 20 to 26. */
@@ -90,3 +93,10 @@ await measure('getSync', CALLS, async () => {
 
 await wal.close()
 rmSync(directory, { recursive: true })
+
+// Compiled code would count as growth of the old generation, so the streams need a process without the optimizers.
+const disabled = ['opt', 'maglev', 'concurrent-sweeping', 'incremental-marking', 'allocation-site-pretenuring']
+const flags = [...process.execArgv, ...disabled.map(name => `--no-${name}`)]
+const program = fileURLToPath(new URL('lib/finished-streams.mjs', import.meta.url))
+if (Number.parseInt(process.versions.node, 10) < 24) console.log('Finished streams: skipped, needs Node.js 24')
+else if (spawnSync(process.execPath, [...flags, program], { stdio: 'inherit' }).status !== 0) process.exitCode = 1

@@ -12,6 +12,12 @@ const MAX_SHARE_MS = 10
 /** If the process is suspended during a chunk, the feeds must not rest for as long again. */
 const MAX_EXCESS_MS = 100
 
+/** Stands for a feed in the scheduler's Sets, which would otherwise keep a finished feed until a major GC. See Roster. */
+interface Slot {
+  /** Set while the feed is queued or has run in this turn. Idle feeds and stalled clients are not busy. */
+  busy: { feed: ScheduledReader; group: string } | undefined
+}
+
 /**
  * Keeps a large number of feeds (Server-Sent Events) from starving the writers of their process. Node.js accepts one
  * connection in each turn of the event loop. If each commit went to every feed at once, requests would wait in the
@@ -24,11 +30,11 @@ const MAX_EXCESS_MS = 100
 export class FeedScheduler {
   readonly #unlimited: ReaderScheduler
   readonly #now: () => number
-  /** The feeds that are queued or have run in this turn, with their groups. Idle feeds and stalled clients are not busy. */
-  readonly #busy = new Map<ScheduledReader, string>()
+  readonly #slots = new WeakMap<ScheduledReader, Slot>()
+  /** By group. */
   readonly #busyCounts = new Map<string, number>()
-  readonly #queued = new Set<ScheduledReader>()
-  readonly #served = new Set<ScheduledReader>()
+  readonly #queued = new Set<Slot>()
+  readonly #served = new Set<Slot>()
   #isRunning = false
 
   constructor(unlimited: ReaderScheduler, now = monotonic) {
@@ -38,16 +44,18 @@ export class FeedScheduler {
 
   /** Queues a feed that has entries to read. It never runs synchronously. Returns whether it must wait for its turn. */
   schedule(feed: ScheduledReader, group: string): boolean {
-    this.#forget(feed) // It may have been in another group.
+    const slot = this.#slots.get(feed) ?? { busy: undefined }
+    this.#slots.set(feed, slot)
+    this.#forget(slot) // It may have been in another group.
     const count = (this.#busyCounts.get(group) ?? 0) + 1
     this.#busyCounts.set(group, count)
-    this.#busy.set(feed, group)
+    slot.busy = { feed, group }
 
     const mustWait = count > MAX_UNLIMITED_FEEDS
     if (mustWait) {
-      this.#queued.add(feed)
+      this.#queued.add(slot)
     } else {
-      this.#served.add(feed)
+      this.#served.add(slot)
       this.#unlimited.schedule(feed)
     }
     if (!this.#isRunning) void this.#runTurns()
@@ -57,7 +65,7 @@ export class FeedScheduler {
   async #runTurns(): Promise<void> {
     this.#isRunning = true
     let excessMs = 0
-    while (this.#busy.size > 0) {
+    while (this.#busyCounts.size > 0) {
       const yieldedAt = this.#now()
       await nextTurn()
       const startedAt = this.#now()
@@ -67,27 +75,27 @@ export class FeedScheduler {
       await this.#serveUntil(deadline)
       excessMs = Math.min(Math.max(this.#now() - deadline, 0), MAX_EXCESS_MS)
 
-      for (const feed of this.#served) if (!this.#queued.has(feed)) this.#forget(feed)
+      for (const slot of this.#served) if (!this.#queued.has(slot)) this.#forget(slot)
       this.#served.clear()
     }
     this.#isRunning = false
   }
 
   async #serveUntil(deadline: number): Promise<void> {
-    for (const feed of this.#queued) {
+    for (const slot of this.#queued) {
       if (this.#now() >= deadline) return
-      this.#queued.delete(feed)
-      this.#served.add(feed)
-      feed.run()
+      this.#queued.delete(slot)
+      this.#served.add(slot)
+      slot.busy!.feed.run()
       // Most of the cost is in the microtasks and ticks that format the chunk and write it to the socket.
       await new Promise(resolve => nextTick(resolve))
     }
   }
 
-  #forget(feed: ScheduledReader): void {
-    const group = this.#busy.get(feed)
-    if (group === undefined) return
-    this.#busy.delete(feed)
+  #forget(slot: Slot): void {
+    if (slot.busy === undefined) return
+    const { group } = slot.busy
+    slot.busy = undefined
     const count = this.#busyCounts.get(group)! - 1
     if (count === 0) this.#busyCounts.delete(group)
     else this.#busyCounts.set(group, count)
