@@ -1,5 +1,5 @@
 import { execFileSync } from 'node:child_process'
-import { existsSync, mkdirSync, mkdtempSync, rmSync, statfsSync } from 'node:fs'
+import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, statfsSync } from 'node:fs'
 import { cpus } from 'node:os'
 import { join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -53,7 +53,7 @@ async function main() {
   mkdirSync(SCRATCH, { recursive: true })
   if (statfsSync(SCRATCH).type === TMPFS_MAGIC) fail(`${SCRATCH} is on tmpfs, where fsync does nothing. Use a disk.`)
   const base = options.base && buildBase(options.base)
-  if (!base && !existsSync(join(ROOT, 'bench/node_modules'))) npm(join(ROOT, 'bench'), 'install', '--ignore-scripts')
+  installPeers()
 
   const directory = mkdtempSync(join(SCRATCH, 'run-'))
   process.on('exit', () => rmSync(directory, { recursive: true, force: true, maxRetries: 5 }))
@@ -78,6 +78,8 @@ async function main() {
   }
   if (!options.publish) return
   if (results.length < selected.length) fail('Nothing was published because a workload failed.')
+  if (results.some(({ name, skipped }) => name === 'logs-syncs' && skipped))
+    fail('Nothing was published, because only strace can check that every log syncs.')
   publish(ROOT, results, { directory, rounds, scale, wasBusy })
 }
 
@@ -98,7 +100,12 @@ function selectWorkloads() {
 }
 
 function compareContenders(workload, settings) {
-  const entrants = Object.keys(workload.contenders).map(contender => ({ label: contender, contender, root: ROOT }))
+  const entrants = []
+  for (const contender of Object.keys(workload.contenders)) {
+    const reason = workload.skipContender?.(contender)
+    if (reason) console.log(`${workload.name.padEnd(22)} skipped ${contender}: ${reason}`)
+    else entrants.push({ label: contender, contender, root: ROOT })
+  }
   const processes = Math.min(workload.processes ?? 1, settings.rounds)
   return measure(workload, entrants, { ...settings, processes, rounds: Math.ceil(settings.rounds / processes) })
 }
@@ -136,6 +143,12 @@ function buildBase(base) {
   npm(directory, 'ci', '--ignore-scripts', '--no-audit', '--no-fund')
   npm(directory, 'run', 'build')
   return directory
+}
+
+function installPeers() {
+  const bench = join(ROOT, 'bench')
+  const peers = Object.keys(JSON.parse(readFileSync(join(bench, 'package.json'), 'utf8')).dependencies)
+  if (!peers.every(name => existsSync(join(bench, 'node_modules', name)))) npm(bench, 'install', '--ignore-scripts')
 }
 
 function npm(cwd, ...args) {

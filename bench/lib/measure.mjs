@@ -19,7 +19,7 @@ export async function measure(workload, entrants, settings) {
 
 /** Runs each entrant in its own process. Their rounds alternate, so that a change in load affects all of them. */
 async function measureOnce(workload, entrants, { directory, rounds, scale, cpu }) {
-  const { name, group, title, target, isOmittedFromReadme, singleRound, warmUpMs, maxRounds = Infinity } = workload
+  const { name, group, title, target, singleRound, warmUpMs, maxRounds = Infinity } = workload
   const unit = cpu && workload.unit.endsWith('/s') ? 'µs CPU' : workload.unit
   const temporary = mkdtempSync(join(directory, `${name}-`))
   const workers = entrants.map((entrant, i) =>
@@ -49,7 +49,7 @@ async function measureOnce(workload, entrants, { directory, rounds, scale, cpu }
       }
     }
     await Promise.all(workers.map(worker => worker.call('tearDown')))
-    return { name, group, title, unit, target, isOmittedFromReadme, samples }
+    return { name, group, title, unit, target, samples }
   } finally {
     await Promise.all(workers.map(worker => worker.stop()))
     rmSync(temporary, { recursive: true, force: true, maxRetries: 5 })

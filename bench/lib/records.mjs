@@ -12,3 +12,9 @@ export function loadFlights() {
   const flights = dated.flatMap((flight, i) => [flight, timed[10 * i]])
   return index => flights[index % flights.length]
 }
+
+/** About 3,200 flat records of 400 bytes. */
+export const loadMovies = () => read('movies.json')
+
+/** 20,000 flights of 88 bytes, each with its `origin`. */
+export const loadDatedFlights = () => read('flights-20k.json')

@@ -9,9 +9,10 @@ import { keys } from './keys.mjs'
 import { large } from './large.mjs'
 import { lifecycle } from './lifecycle.mjs'
 import { lines } from './lines.mjs'
+import { logs } from './logs.mjs'
 import { models } from './models.mjs'
 import { operations } from './operations.mjs'
-import { jobs, peers } from './peers.mjs'
+import { footprint, jobs, peers } from './peers.mjs'
 import { producers } from './producers.mjs'
 import { reasons } from './reasons.mjs'
 import { service } from './service.mjs'
@@ -35,14 +36,16 @@ import { sustained } from './sustained.mjs'
  * @property {number} [maxRounds] Limits the rounds of a process, for steps that take seconds.
  * @property {number} [processes] Divides the rounds among this many processes per contender.
  * @property {boolean} [singleRound] For counts that need no warm-up or repetition.
- * @property {boolean} [isOmittedFromReadme] For a workload of `jobs` that only the performance page shows.
  * @property {boolean} [isOptIn] Runs only if it or its group is named.
  * @property {(context: object) => unknown} [skip] Returns a reason if the workload cannot run.
+ * @property {(contender: string) => unknown} [skipContender] Returns a reason if it must run without that peer.
  */
 
 /** @type {(Workload & { group: string })[]} */
 export const workloads = Object.entries({
+  logs,
   jobs,
+  footprint,
   examples,
   reasons,
   producers,

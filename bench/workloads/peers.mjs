@@ -15,6 +15,7 @@ import { commandContender, histories } from './commands.mjs'
 import { lineJobs } from './lines.mjs'
 import { programJobs } from './programs.mjs'
 import { serviceJob } from './service.mjs'
+import { serviceMemory } from './service-memory.mjs'
 import { pipedRequestsJob, steadyStateJob } from './small-writes.mjs'
 
 const COLD_START = fileURLToPath(new URL('../lib/cold-start.mjs', import.meta.url))
@@ -229,7 +230,7 @@ const boundedBuffer = name => async context => {
 
 const inTwoProcesses = workload => ({ ...workload, processes: workload.singleRound ? 1 : 2 })
 
-/** The table in the README: at most ten rows, chosen by job. It must keep the workloads that walrus-wal loses. */
+/** Chosen by job. The table must keep the workloads that walrus-wal loses. */
 export const jobs = [
   {
     name: 'retention',
@@ -254,9 +255,14 @@ export const jobs = [
     ...writeWorkload('json', (store, next) => store.appendAlone(next())),
   },
   steadyStateJob,
-  { name: 'recovery', title: 'Start after `kill -9`', ...coldStartWorkload(50_000) },
-  { name: 'disk', title: 'Size', ...diskWorkload() },
 ].map(inTwoProcesses)
+
+export const footprint = [
+  serviceMemory,
+  { name: 'recovery', title: 'Start after `kill -9`, mostly the loading of code', ...coldStartWorkload(50_000) },
+  { name: 'disk', title: 'Size by default, where only LevelDB compresses', ...diskWorkload() },
+  { name: 'disk-gzip', title: "Size with `compression: 'gzip'`", ...diskWorkload('gzip') },
+]
 
 export const peers = [
   { name: 'pipeline-json', title: 'Pipeline into `writable()`, objects', ...writeWorkload('json', pipe) },
@@ -285,7 +291,6 @@ export const peers = [
   { name: 'pipeline-bytes', title: 'Pipeline into `writable()`, bytes', ...writeWorkload('bytes', pipe) },
   { name: 'replay', title: '`replay({ copy: true }).chunks()`, bytes', ...readWorkload('bytes', replay) },
   { name: 'get-bytes', title: 'Random `getSync()`, bytes', ...readWorkload('bytes', getRandom) },
-  { name: 'disk-gzip', title: "Size with `compression: 'gzip'`", ...diskWorkload('gzip') },
   { name: 'first-append', title: 'Import, create and first append', ...coldStartWorkload(0) },
   { name: 'start-memory', title: 'Memory added by import, open and one append', target: 3.1, ...startMemoryWorkload() },
 ]

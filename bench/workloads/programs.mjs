@@ -101,6 +101,5 @@ export const programJobs = [
   {
     ...workloadOf(dashboard),
     title: 'A dashboard: a producer, a state store and retention, where SQLite does less work',
-    isOmittedFromReadme: true,
   },
 ]

@@ -123,6 +123,5 @@ export const steadyStateJob = {
   name: 'steady-state',
   title: 'A steady 100 appends a second',
   unit: 'CPU µs/entry',
-  isOmittedFromReadme: true,
   contenders: { 'walrus-wal': trickling('walrus-wal'), SQLite: trickling('SQLite') },
 }

@@ -1,0 +1,116 @@
+// walrus-wal beside other logs, on real records as bytes. Each runs in a program of lib/logs, and syncs every write.
+import assert from 'node:assert/strict'
+import { execFileSync, spawn, spawnSync } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { createInterface } from 'node:readline'
+import { fileURLToPath } from 'node:url'
+import { logStores } from '../lib/logs/stores.mjs'
+import { loadMovies } from '../lib/records.mjs'
+
+const PROGRAMS = fileURLToPath(new URL('../lib/logs', import.meta.url))
+const GO_LOGS = ['raft-wal', 'tidwall/wal']
+const LOGS = [...Object.keys(logStores), ...GO_LOGS]
+const STEP_MS = 250
+const UNLIMITED = 1e9
+const TRACED_APPENDS = 50
+
+const isInstalled = (command, ...args) => spawnSync(command, args).status === 0
+
+async function commandOf(name, context) {
+  if (!GO_LOGS.includes(name)) return [process.execPath, '--no-warnings', join(PROGRAMS, 'main.mjs')]
+  const build = to => execFileSync('go', ['build', '-buildvcs=false', '-o', join(to, 'main')], { cwd: PROGRAMS })
+  return [join(await context.fixture('go', build), 'main')]
+}
+
+async function start(name, context, { directory = mkdtempSync(join(context.directory, 'log-')), wrapper = [] } = {}) {
+  const records = join(context.directory, 'records')
+  writeFileSync(records, Array.from(loadMovies(), movie => JSON.stringify(movie)).join('\n'))
+  const [command, ...args] = [...wrapper, ...(await commandOf(name, context)), name, directory, records, context.root]
+  const child = spawn(command, args, { stdio: ['pipe', 'pipe', 'inherit'] })
+  child.on('exit', code => assert.equal(code, 0, `${name} has failed`))
+  const answers = createInterface(child.stdout)
+  return {
+    async run(job, { ms = UNLIMITED, limit = UNLIMITED } = {}) {
+      child.stdin.write(`${job} ${ms} ${limit}\n`)
+      const [answer] = await once(answers, 'line')
+      const [count, cpuMs] = answer.split(' ').map(Number)
+      return { count, cpuMs }
+    },
+    stop() {
+      child.stdin.end()
+      return once(child, 'exit')
+    },
+  }
+}
+
+/** Opens a log that an earlier process has filled, and compares all of its bytes. */
+async function startFilled(name, context) {
+  const limit = 1000 * context.scaled(50)
+  const directory = await context.fixture('movies', async directory => {
+    const writer = await start(name, context, { directory })
+    await writer.run('batches', { limit })
+    await writer.stop()
+  })
+  const log = await start(name, context, { directory })
+  assert.equal((await log.run('verify')).count, limit)
+  return log
+}
+
+/** Counts the O_DSYNC writes, and the syncs of written files, between two answers of the program. */
+async function countSyncs(name, context) {
+  const trace = join(context.directory, 'trace')
+  const traced = 'trace=openat,fsync,fdatasync,write,writev,pwrite64,pwritev'
+  const log = await start(name, context, { wrapper: ['strace', '-fqy', '--seccomp-bpf', '-o', trace, '-e', traced] })
+  for (let i = 0; i < 2; i++) await log.run('lone', { limit: TRACED_APPENDS })
+  await log.stop()
+
+  const [before, during] = readFileSync(trace, 'utf8').split(/ writev?\(1</)
+  const synchronous = new Set(Array.from(before.matchAll(/openat\(.*"(.*)".*O_D?SYNC/g), ([, path]) => path))
+  const pathsOf = call => Array.from(during.matchAll(` ${call}\\(\\d+<(/[^>]*)>`), ([, path]) => path)
+  const written = pathsOf('p?write\\w*')
+  const synced = pathsOf('f\\w*sync').filter(path => written.includes(path))
+  const syncs = synced.length + written.filter(path => synchronous.has(path)).length
+  assert.ok(syncs >= TRACED_APPENDS, `${name} has synced only ${syncs} of ${TRACED_APPENDS} appends`)
+  return syncs
+}
+
+const forEachLog = (setUp, names = LOGS) => ({
+  contenders: Object.fromEntries(names.map(name => [name, context => setUp(name, context)])),
+  skipContender: name => GO_LOGS.includes(name) && !isInstalled('go', 'version') && 'needs Go',
+})
+
+/** `limit` bounds the records of a round, and so the disk space. */
+function timed(job, title, { open = start, limit, names, warmUpMs } = {}) {
+  async function setUp(name, context) {
+    const log = await open(name, context)
+    context.after(log.stop)
+    async function step() {
+      const { count, cpuMs } = await log.run(job, { ms: STEP_MS, limit })
+      step.childCpuMs = cpuMs
+      return count
+    }
+    await step() // The warm-up must not be spent on the start of the program.
+    return Object.assign(step, { maxOperations: limit })
+  }
+  return { name: `logs-${job}`, title, unit: 'entries/s', warmUpMs, ...forEachLog(setUp, names) }
+}
+
+export const logs = [
+  {
+    name: 'logs-syncs',
+    title: `${TRACED_APPENDS} lone appends`,
+    unit: 'syncs',
+    singleRound: true,
+    skip: () => !isInstalled('strace', '-V') && 'needs strace',
+    ...forEachLog((name, context) => () => countSyncs(name, context)),
+  },
+  timed('callers', '64 callers'),
+  timed('grouped', '64 callers, peers batched by hand'),
+  timed('lone', 'One caller', { warmUpMs: 2000 }),
+  timed('batches', 'Awaited batches of 1,000', { limit: 100_000 }),
+  timed('bulk', 'Bulk import', { limit: 100_000 }),
+  timed('replay', 'Replay', { open: startFilled }),
+  timed('get', 'Random reads', { open: startFilled, names: LOGS.filter(name => name !== 'rocksdb-js') }),
+]
