@@ -75,6 +75,8 @@ class Life {
   readonly #events: Set<Event>
   /** The store would take a failed check for the error of a function. */
   readonly #failedChecks: unknown[] = []
+  /** The input that this life has appended. */
+  readonly #fed: Fate[] = []
   #shown: Version
   #isCompacting = false
 
@@ -91,6 +93,7 @@ class Life {
   async run(): Promise<void> {
     const { input, changelog, output } = this.#logs
     const { disk } = this.#start
+    const endAtStart = input.lastIndex
     disk.slow = () => (this.#random.chance(0.3) ? nextTurn() : undefined)
     disk.onOperation = () => this.#random.chance(0.002) && this.#crash()
     // The next rewrite would mend what this one has left out.
@@ -117,7 +120,12 @@ class Life {
     disk.onOperation = undefined
 
     if (this.#failedChecks.length > 0) throw this.#failedChecks[0]
-    deepStrictEqual(this.#shown.calls, (await input.replay().toArray()).flatMap(callsFor))
+    const entries = await input.replay().toArray()
+    deepStrictEqual(
+      entries.slice(endAtStart).map(({ data }) => data),
+      this.#fed,
+    )
+    deepStrictEqual(this.#shown.calls, entries.flatMap(callsFor))
     await closeLogs(this.#logs)
     this.#crash()
   }
@@ -130,6 +138,7 @@ class Life {
         deletes: this.#random.chance(0.15) ? this.#pick(['key', 'earlier'] as const) : undefined,
       }))
       await this.#logs.input.appendEntries(entries)
+      this.#fed.push(...entries.map(({ data }) => data))
       await this.#store.update(() => undefined).catch(ignoreFullLog)
     }
   }

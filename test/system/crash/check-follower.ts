@@ -11,7 +11,8 @@ export async function checkFollower({ fs, oracle }: Harness): Promise<void> {
   const encoding = text() as unknown as Encoding<never, unknown>
   const { wal } = await follow(DIRECTORY, { encoding, fileSystem: fs.killImage({ seed: 0 }) }, new ImmediateClock())
   const { entries } = oracle.current
-  const from = wal.firstIndex
+  // Only retention lets the follower start later than the recovered log.
+  const from = oracle.headMayAdvance ? wal.firstIndex : oracle.current.firstIndex
   const expected = entries.filter(({ index, erased }) => index >= from && !erased)
   let next = 0
   try {

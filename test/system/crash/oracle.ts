@@ -126,6 +126,10 @@ export class Oracle {
     this.headMayAdvance = headMayAdvance
   }
 
+  get hasTailTruncation(): boolean {
+    return this.#hasTailTruncation
+  }
+
   get backups(): ReadonlyMap<string, Readonly<Backup>> {
     return this.#backups
   }

@@ -14,11 +14,13 @@ import {
   Oracle,
 } from '../crash/oracle.js'
 import { KEYS, readState, toModelEntry } from '../crash/read-state.js'
+import type { History } from '../readers/reading.js'
 import { payloadName } from './data.js'
 
 /** An appended entry and when it stopped being readable, in ticks of {@link Model.now}. */
 interface Lifetime {
   entry: ModelEntry
+  createdAt: number
   /** A read that starts after this must not return the entry. */
   removedAt: number
   /** A cursor that yielded the entry must fail after this, because its index can be reused. */
@@ -34,6 +36,14 @@ export class Model {
   readonly #lifetimes = new Map<string, Lifetime>()
   /** The indexes at which a read may have met a stub. */
   readonly #erasable = new Set<number>()
+  /** The indexes that a deletion has hidden, even if it was truncated since. */
+  readonly #hidden = new Set<number>()
+  /** Each truncateAfter() and reset(). */
+  readonly #cuts: { keptIndex: number; settledAt: number }[] = []
+  /** The entries that truncateBefore() has removed. A reader that needed one must fail. */
+  #trimmed: readonly ModelEntry[] = []
+  /** The entries whose append has resolved. */
+  readonly #acknowledged = new Set<ModelEntry>()
   #runningCompactions = 0
   #ticks = 0
   #pendingTruncations = 0
@@ -57,6 +67,15 @@ export class Model {
     return this.oracle.current.entries
   }
 
+  /** The last entry that must be committed, or 0. */
+  get acknowledgedIndex(): number {
+    return this.entries.findLast(entry => this.#acknowledged.has(entry))?.index ?? 0
+  }
+
+  acknowledge(entries: readonly ModelEntry[]): void {
+    for (const entry of entries) this.#acknowledged.add(entry)
+  }
+
   /** The entries that the key index lists under a key. */
   entriesOf(key: string): ModelEntry[] {
     return this.entries.filter(entry => entry.key === key && isIndexed(entry))
@@ -69,8 +88,17 @@ export class Model {
 
   /** Makes entries valid results of reads. */
   register(entries: readonly ModelEntry[]): void {
-    for (const entry of entries)
-      this.#lifetimes.set(payloadName(entry.data), { entry, removedAt: Infinity, replacedAt: Infinity })
+    // The entries of a stream are registered again when the log has accepted them.
+    for (const entry of entries.filter(({ data }) => !this.#lifetimes.has(payloadName(data))))
+      this.#lifetimes.set(payloadName(entry.data), {
+        entry,
+        createdAt: this.now(),
+        removedAt: Infinity,
+        replacedAt: Infinity,
+      })
+    const all = [...this.#trimmed, ...this.entries, ...entries]
+    for (const { index, key, version } of all)
+      if (version && version < firstVersionOf(entries, key)) this.#hidden.add(index)
   }
 
   lifetime({ index, data }: Pick<ModelEntry, 'index' | 'data'>): Lifetime {
@@ -98,10 +126,15 @@ export class Model {
         if (lifetime.entry.index > lastIndex) lifetime.replacedAt = this.now()
       }
     }
+    const cut = { keptIndex: change.kind === 'reset' ? 0 : lastIndex, settledAt: Infinity }
+    if (change.kind === 'truncateBefore') this.#trimmed = [...this.#trimmed, ...removed.map(({ entry }) => entry)]
+    else this.#cuts.push(cut)
+    if (change.kind === 'reset') this.#trimmed = []
     this.#pendingTruncations++
     void Promise.allSettled([done?.then(markRemoved)]).then(() => {
       this.#pendingTruncations--
       this.#lastTruncationAt = this.now()
+      cut.settledAt = this.now()
     })
     return number
   }
@@ -147,6 +180,33 @@ export class Model {
   /** Whether entries may have been removed at some point after `time`. */
   truncatedSince(time: number): boolean {
     return this.oracle.headMayAdvance || this.#pendingTruncations > 0 || this.#lastTruncationAt > time
+  }
+
+  /** The lowest index after which the log may have been cut after `time`. Retention has no effect on this. */
+  keptIndexSince(time: number): number {
+    return Math.min(...this.#cuts.filter(({ settledAt }) => settledAt > time).map(({ keptIndex }) => keptIndex))
+  }
+
+  /** For a read that starts now. */
+  history(): History<string> {
+    const since = this.now()
+    return {
+      nextSerial: since,
+      keptIndex: () => this.keptIndexSince(since),
+      entries: () =>
+        [...this.#trimmed, ...this.entries].map(entry => ({
+          serial: this.lifetime(entry).createdAt,
+          index: entry.index,
+          key: entry.key,
+          timestamp: entry.timestamp,
+          mayBeErased: this.mayBeErased(entry.index),
+          mayBeHidden: this.#hidden.has(entry.index),
+        })),
+      serialOf: ({ index, data }) => {
+        const known = this.#lifetimes.get(payloadName(data))
+        return known?.entry.index === index && known.entry.data === data ? known.createdAt : undefined
+      },
+    }
   }
 
   /** Checks an entry returned by a read that started at `since`. */

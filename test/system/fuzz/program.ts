@@ -3,6 +3,7 @@ import { Random } from '../../../src/extensions/testing/simulation/random.js'
 
 const WEIGHTS = {
   append: 12,
+  burst: 3,
   submit: 4,
   batch: 4,
   entries: 5,
@@ -43,6 +44,9 @@ const WEIGHTS = {
   tail: 3,
   readable: 2,
   observe: 1,
+  readers: 8,
+  followerReaders: 3,
+  idleReplay: 2,
   consume: 3,
   retryLoop: 2,
   startDuringTruncation: 5,
@@ -94,7 +98,7 @@ export function generatePrograms(seed: number): Program[] {
   const random = new Random(seed)
   const pick = <T>(...choices: readonly T[]): T => choices[random.below(choices.length)]!
   const format = pick<'binary' | 'ndjson'>('binary', 'binary', 'ndjson')
-  const hasRetention = random.chance(0.2)
+  const hasRetention = random.chance(0.35)
   return Array.from({ length: 1 + random.below(3) }, (_, id) => ({
     id,
     options: {
@@ -104,8 +108,8 @@ export function generatePrograms(seed: number): Program[] {
       compression: (seed + id) % 3 === 0 ? 'gzip' : 'none',
       readCacheBytes: pick(20_000, 1 << 20, 36 << 20),
       highWaterMark: pick(10_000, 1 << 20),
-      ...(random.chance(0.3) && { rotation: { maxEntries: 3 + random.below(20) } }),
-      ...(hasRetention && { retention: { maxSegments: 2 + random.below(3) } }),
+      ...(random.chance(hasRetention ? 0.8 : 0.3) && { rotation: { maxEntries: 3 + random.below(pick(3, 20)) } }),
+      ...(hasRetention && { retention: { maxSegments: 1 + random.below(4), holdForConsumers: random.chance(0.5) } }),
     },
     smallBuffers: random.chance(0.5),
     largeEvery: random.chance(0.02) ? 11 + 2 * random.below(10) : 0,

@@ -12,10 +12,11 @@ import type { Actions, ConsumerPlan, Plan, Step } from './scenario.js'
  * - `failures`: a sink that fails in several ways, and little else.
  * - `erasure`: deletions and compaction while a sink fails.
  * - `disk`: a full or damaged disk.
+ * - `readers`: tails and replays, and bursts that are larger than what retention keeps.
  * - `crowd`: more failing keys than a run keeps track of.
  */
-type Theme = 'none' | 'overflow' | 'traits' | 'failures' | 'erasure' | 'disk' | 'crowd'
-type Operation = Exclude<keyof Actions, 'write' | 'sinkFault'>
+type Theme = 'none' | 'overflow' | 'traits' | 'failures' | 'erasure' | 'disk' | 'readers' | 'crowd'
+type Operation = Exclude<keyof Actions, 'write' | 'read' | 'sinkFault'>
 
 const POLICIES = ['default', 'default', 'dead-letter', 'skip', 'stop'] as const
 const DEAD_LETTERS = ['function', 'function', 'log', 'small-log', 'lazy-log', 'foreign-log'] as const
@@ -45,7 +46,7 @@ class Generator {
     // A crowd costs as much as ten other runs.
     this.#theme =
       random.maybe(0.005, 'crowd') ??
-      random.pick('none', 'overflow', 'overflow', 'traits', 'failures', 'failures', 'erasure', 'disk')
+      random.pick('none', 'overflow', 'overflow', 'traits', 'failures', 'failures', 'erasure', 'disk', 'readers')
     this.#density = random.pick(0.2, 0.35, 0.5)
     this.#healsAt = (this.#forTheme({ traits: 8, crowd: 3 }) ?? random.pick(3, 5, 10)) * MINUTE
     this.#keys = this.#forTheme({ crowd: 5000 }) ?? random.pick(this.#theme === 'erasure' ? 2 : 0, 1, 3, 3, 8, 8, 20)
@@ -66,6 +67,7 @@ class Generator {
       const at = random.chance(0.4) ? random.pick(...steps).at + random.pick(1, 30, 2000) : this.#anyTime()
       if (at < this.#healsAt) steps.push({ at, do: name, ...this.#argumentsOf(name, anyConsumer()) } as Step)
     }
+    steps.push(...this.#reads(steps))
     steps.sort((a, b) => a.at - b.at)
 
     return { healsAt: this.#healsAt, diskLatencyMs: random.maybe(0.4, 2, 20), wal, consumers, steps }
@@ -118,9 +120,10 @@ class Generator {
     const random = this.#random
     const isOverflow = this.#theme === 'overflow'
     const hasFollower = consumers.some(consumer => consumer.isOnFollower)
+    const hasReaders = this.#theme === 'readers'
     const limits = {
       maxBytes: random.maybe(isOverflow ? 1 : 0.25, 256 * KIB, 256 * KIB, 384 * KIB),
-      maxSegments: random.maybe(0.15, 2, 5),
+      maxSegments: random.maybe(hasReaders ? 0.8 : 0.15, 2, 5),
       maxAgeMs: random.maybe(0.2, MINUTE, 3 * MINUTE),
       deleteConsumed: random.maybe(hasFollower ? 0 : 0.15, true),
     }
@@ -130,7 +133,7 @@ class Generator {
       // A consumer that is not listed holds too.
       holdForConsumers: limits.deleteConsumed
         ? consumers.slice(0, random.pick(1, 2)).map(({ name }) => name)
-        : random.maybe(0.25, false, consumers[0]!.isOnFollower ? false : ['c0']),
+        : random.maybe(hasReaders ? 0.9 : 0.25, false, consumers[0]!.isOnFollower ? false : ['c0']),
     }
     return {
       retention: Object.values(limits).some(Boolean) ? retention : undefined,
@@ -166,7 +169,9 @@ class Generator {
         everyMs: isSteady
           ? ((via === 'batch' ? 2 : 1) * this.#healsAt) / count
           : random.pick(0, 0, 10, SECOND, 10 * SECOND),
-        bytes: this.#theme === 'overflow' ? random.pick(5000, 10_000) : random.pick(20, 20, 400, 400, 3000),
+        bytes: ['overflow', 'readers'].includes(this.#theme)
+          ? random.pick(5000, 10_000)
+          : random.pick(20, 20, 400, 400, 3000),
         keys,
         seed: random.below(1e6),
         key: this.#maybeKey(isSteady ? 0 : 0.5),
@@ -175,6 +180,18 @@ class Generator {
         thinkMs: random.maybe(0.3, 10, 300),
       }
     })
+  }
+
+  /** Readers begin just before or after another step. */
+  #reads(steps: Step[]): Step[] {
+    const random = this.#random
+    const probability = this.#forTheme({ readers: 1, crowd: 0 }) ?? random.pick(0, this.#density)
+    return random.some(probability, ...steps).map(step => ({
+      at: Math.max(0, step.at + random.pick(-500, 0, 1, 30)),
+      do: 'read',
+      count: step.do === 'write' ? 10 : 3,
+      seed: random.below(1e6),
+    }))
   }
 
   #sinkFaults(anyConsumer: () => string): Step[] {

@@ -48,8 +48,20 @@ export class LogModel {
   readonly messages: Message[] = []
   readonly byIndex = new Map<number, Message>()
   readonly ledgers: Ledger[] = []
+  /** Each truncateAfter() and reset(). If one fails the log, its outcome is unknown until the next open. */
+  readonly cuts: { keptIndex: number; knownAt: number }[] = []
   bytes = 0
   #awaited: { index: number; use(message: Message): void }[] = []
+
+  /** The last entry that was acknowledged or delivered, or 0. */
+  get lastIndex(): number {
+    return Math.max(0, ...this.byIndex.keys())
+  }
+
+  /** The lowest index after which the log may have been cut at or after this time. */
+  keptIndexSince(time: number): number {
+    return Math.min(...this.cuts.filter(({ knownAt }) => knownAt >= time).map(({ keptIndex }) => keptIndex))
+  }
 
   create(key: string | undefined, bytes: number, ageMs = 0): Message {
     const id = this.messages.length

@@ -72,6 +72,8 @@ export interface Write {
 /** What the application, its operator or the world does. A `fraction` selects a place between two ends. */
 export interface Actions {
   write: Write
+  /** Starts this many tails and replays, one after another. */
+  read: { count: number; seed: number }
   sinkFault: { consumer: string; fault: SinkFault; forMs: number }
   /** Hits `onLost` and the dead-letter function. */
   reportFault: { consumer: string; fault: SinkFault; forMs: number }

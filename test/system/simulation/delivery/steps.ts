@@ -4,6 +4,7 @@ import { allows } from '../exceptions.js'
 import { after, clock, MINUTE, SECOND, sleep } from '../time.js'
 import type { Place } from '../world/disk.js'
 import type { Payload } from './model.js'
+import { startReaders } from './oracles/readers.js'
 import type { Actions } from './scenario.js'
 import type { Service } from './service.js'
 import { write } from './writer.js'
@@ -56,9 +57,12 @@ export function stepsOf(service: Service): Steps {
     service.fullReads++
     service.cutAt = Infinity
     const startedAt = clock.now
+    const record = { keptIndex: index, knownAt: Infinity }
+    model.cuts.push(record)
     // Retention can pass the index while the call waits for its turn.
     const isDone = (await service.attempt(name, call, ['WAL_INDEX_OUT_OF_RANGE'])) !== undefined
     if (isDone) model.truncateAfter(index)
+    if (isDone || service.wal.status !== 'failed') record.knownAt = clock.now
     service.cutAt = clock.now
     service.hasCutIntoDamage ||= service.damages.some(({ until, lastIndex }) => until > startedAt && lastIndex > index)
     return isDone
@@ -84,6 +88,7 @@ export function stepsOf(service: Service): Steps {
 
   return {
     write: step => write(service, step),
+    read: step => startReaders(service, step),
     sinkFault: ({ consumer, fault, forMs }) => service.consumer(consumer).sink.add(fault, endOf(forMs)),
     reportFault: ({ consumer, fault, forMs }) => service.consumer(consumer).reports.add(fault, endOf(forMs)),
 
@@ -180,6 +185,7 @@ export function stepsOf(service: Service): Steps {
 
     restore: whileUp(async () => {
       const startedAt = clock.now
+      const { lastIndex } = model
       const target = await Promise.race([backup(), sleep(MINUTE)])
       await sleep(45 * SECOND)
       await service.inTurn(async () => {
@@ -190,6 +196,7 @@ export function stepsOf(service: Service): Steps {
         service.cutAt = clock.now
         for (const { ledger } of consumers) ledger.allowRepeats('restore', () => true)
         for (const message of model.messages) message.erasedAt = undefined
+        service.survivingIndex = lastIndex
         await service.start()
       })
     }),

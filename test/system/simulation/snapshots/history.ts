@@ -1,4 +1,4 @@
-// What the log holds according to a plain replay, and the checks that wait for the next one.
+// What the log holds according to a plain replay, which must have what was acknowledged, and the checks that wait for the next one.
 import { type Entry, json, type Wal } from '../../../../src/index.js'
 import type { Run } from '../run.js'
 
@@ -80,6 +80,8 @@ export class History {
   lastId = 0
   readonly #run: Run
   #checks: ((replay: Replay) => void)[] = []
+  /** The operations that have succeeded, by the index of their last entry. Unlike a check, they outlast a crash. */
+  readonly #acknowledged = new Map<number, number>()
   /** Odd while entries are being removed. */
   #rewrites = 0
   /** The commands up to this index may have seen entries that are gone. */
@@ -97,6 +99,20 @@ export class History {
     }
   }
 
+  /** Call this when an operation starts. It returns a function that records its success, unless entries were removed since. */
+  expectStored(id: number): (lastIndex: number) => void {
+    const rewrites = this.#rewrites
+    return lastIndex => {
+      if (rewrites === this.#rewrites && rewrites % 2 === 0) this.#acknowledged.set(lastIndex, id)
+    }
+  }
+
+  /** The log may lose the entries in this range. */
+  release(firstIndex: number, lastIndex = Infinity): void {
+    for (const index of this.#acknowledged.keys())
+      if (firstIndex <= index && index <= lastIndex) this.#acknowledged.delete(index)
+  }
+
   /** Runs a step that removes entries. `work` resolves with the index at which the log then ends. */
   async rewrite(work: () => Promise<number>): Promise<void> {
     this.#checks = []
@@ -107,8 +123,13 @@ export class History {
 
   async audit(wal: Wal<Event>): Promise<void> {
     const checks = this.#checks.splice(0)
+    const acknowledged = [...this.#acknowledged]
     const replay = new Replay(await wal.replay().toArray(), this.deletions)
     for (const check of checks) check(replay)
+
+    const ids = new Map(replay.entries.map(({ index, data }) => [index, data.id]))
+    for (const [index, id] of acknowledged)
+      if (ids.get(index) !== id) this.#run.alarm('safety:acknowledged-entry-lost', `operation ${id} at ${index}`)
 
     const stored = new Set<number>()
     for (const { index, data } of replay.entries) {

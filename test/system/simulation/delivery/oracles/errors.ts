@@ -52,7 +52,10 @@ function explainsRejection(
       return allows('damagedEntry', name !== 'close')
     }
     case 'WAL_INVALID_ENTRY':
-      return allows('undecodableEntry', ['command', 'copy'].includes(name) && service.badDecoder.until > startedAt)
+      return allows(
+        'undecodableEntry',
+        ['command', 'copy', 'read'].includes(name) && service.badDecoder.until > startedAt,
+      )
     case 'WAL_TRUNCATED':
       // A command cannot load a key whose first entries retention has deleted.
       return wasCut || name === 'command' || (name === 'backup' && service.truncatedBefore > 0)

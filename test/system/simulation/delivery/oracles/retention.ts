@@ -14,6 +14,7 @@ const LEAST_USED_SHARE = 0.6
 
 export function watchRetention(service: Service): void {
   deletesOnlyForAReason(service)
+  startsWhereItsFilesDo(service)
   if (service.plan.wal.retention === undefined) return
   staysWithinMaxBytes(service)
   deletesWhatIsDue(service)
@@ -51,9 +52,9 @@ function deletesOnlyForAReason(service: Service): void {
 
   /** The segments that crash recovery has begun while the whole log was too small for a rotation. They do not count. */
   const splits = new Set<string>()
-  service.on('open', survivingIndex => {
+  service.on('open', hasFailed => {
     const isSmall = bytesOf(model.messages) < (plan.wal.segmentMaxBytes ?? 0) / 2
-    if (survivingIndex > 0 && isSmall) splits.add(segmentsOf(service).at(-1)!.name)
+    if (hasFailed && service.survivingIndex > 0 && isSmall) splits.add(segmentsOf(service).at(-1)!.name)
   })
 
   /** Recovery deletes leftovers. What is deleted after it, also before the service is up, is the work of retention. */
@@ -114,6 +115,19 @@ function deletesOnlyForAReason(service: Service): void {
       if (life === service.life && service.isUp && droppedUpTo < lastIndex) run.alarm('retention:silent-drop', detail)
     })
   }
+}
+
+/** Other oracles take the entries below `firstIndex` for deleted. That needs a truncation, or a deletion that was judged. */
+function startsWhereItsFilesDo(service: Service): void {
+  let previous = 0
+  service.on('open', () => (previous = 0))
+  service.on('sample', () => {
+    // The index moves before the files are deleted, so they have until the next sample.
+    const firstIndex = Math.min(previous, service.wal.firstIndex)
+    previous = service.wal.firstIndex
+    if (firstIndex > Math.max(segmentsOf(service)[0]!.firstIndex, service.truncatedBefore))
+      service.run.alarm('retention:entries-hidden', `the log starts at ${firstIndex}`)
+  })
 }
 
 function staysWithinMaxBytes(service: Service): void {

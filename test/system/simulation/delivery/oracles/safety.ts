@@ -8,9 +8,10 @@ import type { Message, Payload } from '../model.js'
 import type { Service } from '../service.js'
 
 export function watchSafety(service: Service): void {
-  service.on('open', survivingIndex => {
+  service.on('open', () => {
     const { lastIndex } = service.wal
-    if (lastIndex < survivingIndex) service.run.alarm('safety:acknowledged-entry-lost', `the log ends at ${lastIndex}`)
+    if (lastIndex < service.survivingIndex)
+      service.run.alarm('safety:acknowledged-entry-lost', `the log ends at ${lastIndex}`)
   })
 
   for (const consumer of service.consumers) {

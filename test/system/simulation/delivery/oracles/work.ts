@@ -82,7 +82,7 @@ function readsInProportion(service: Service): void {
 
   service.on('rest', () => {
     const neededBytes = model.bytes * (service.fullReads + consumers.length) + readAheadBytes + 200_000
-    if (disk.segmentBytesRead > 8 * neededBytes + fixedBytes)
+    if (disk.segmentBytesRead > 8 * neededBytes + fixedBytes + 2 * model.bytes * service.readers)
       service.run.alarm('work:read-amplification', `read ${disk.segmentBytesRead} bytes for ${model.bytes} appended`)
   })
 }

@@ -1,0 +1,236 @@
+/*
+ * The oracle for the rule of readers, which the fuzzer and the simulator share:
+ *
+ *   A reader delivers every selected entry from its start on, once and in order, or it fails. 'start' and a timestamp may
+ *   pass only entries that the log had at the call, and that were deleted before the first delivery (in reverse, the last).
+ *
+ * The expected entries come from the test's own history. The log supplies only the timing that no model can predict: how
+ * far it had committed at the call, and how far it had deleted at a delivery. Callers check both against their models.
+ */
+import type { WalError, WalReader } from '../../../src/index.js'
+import type { Random } from '../simulation/random.js'
+import { type Delivered, type Request, WAY_NAMES, WAYS, type WayName } from './ways.js'
+
+export interface Appended {
+  /** Grows with each entry that the test creates. Unlike an index, it is never used again. */
+  serial: number
+  index: number
+  key: string | undefined
+  timestamp: number
+  mayBeErased: boolean
+  /** A later entry may have deleted it, which hides it from the reads of its key. */
+  mayBeHidden: boolean
+}
+
+/** What the test knows about a log, for one read. */
+export interface History<T> {
+  /** The entries that are created after the call have at least this serial. */
+  nextSerial: number
+  /** In log order. Includes those that were deleted from the start, but not those that were cut off the end. */
+  entries(): Appended[]
+  /** Undefined if the test has not appended this payload at this index. */
+  serialOf(entry: Delivered<T>): number | undefined
+  /** The lowest index after which the log may have been cut since the call: 0 for reset(), and Infinity if none. */
+  keptIndex(): number
+}
+
+export interface ReadPlan {
+  way: WayName
+  request: Request
+}
+
+export interface Pace {
+  ready?: Promise<unknown> | undefined
+  afterDelivery?(isFirst: boolean): unknown
+}
+
+export interface Fault {
+  kind: 'wrong-entry' | 'skipped-entry' | 'empty-replay' | 'needless-failure'
+  detail: string
+}
+
+/** Picks a read that is valid for the log as it is now. */
+export function planRead(
+  random: Random,
+  { firstIndex, committedIndex }: Pick<WalReader<unknown>, 'firstIndex' | 'committedIndex'>,
+  { key, timestamp }: { key: string; timestamp: number },
+): ReadPlan {
+  const way = random.pick(...WAY_NAMES)
+  const live = way !== 'reverse' && random.chance(0.55)
+  const index = firstIndex + random.below(Math.max(0, committedIndex + 2 - firstIndex))
+  const request: Request = {
+    live,
+    from: random.pick('start', 'start', live ? 'end' : 'start', index, { timestamp: random.pick(0, timestamp) }),
+    ...random.pick({}, {}, { key }, { keyPrefix: key }),
+    ...(random.chance(0.4) && { chunkMaxEntries: 1 + random.below(5) }),
+    ...(random.chance(0.1) && { to: index + random.below(10) }),
+  }
+  return { way, request }
+}
+
+/** Starts a read, and records what it delivers. */
+export class Reading<T> {
+  /** Never rejects. */
+  readonly ended: Promise<void>
+  /** `fault()` judges WAL_TRUNCATED. Only the caller knows the causes of other errors. */
+  error: WalError | undefined
+  /** A read is 'stopped' by `stop()`, and a live one also when its log closes. */
+  #state: 'running' | 'complete' | 'failed' | 'stopped' = 'running'
+  readonly #log: WalReader<T>
+  readonly #way: WayName
+  readonly #request: Request
+  readonly #history: History<T>
+  readonly #abort = new AbortController()
+  /** In log order, also for a reverse read. */
+  readonly #delivered: { index: number; serial: number | undefined }[] = []
+  readonly #firstAtCall: number
+  readonly #endAtCall: number
+  #firstAtDelivery: number | undefined
+  #firstAtEnd: number | undefined
+
+  constructor(log: WalReader<T>, { way, request }: ReadPlan, history: History<T>, pace: Pace = {}) {
+    this.#log = log
+    this.#way = way
+    this.#request = request
+    this.#history = history
+    this.#firstAtCall = log.firstIndex
+    this.#endAtCall = log.committedIndex
+    this.ended = this.#read(pace)
+  }
+
+  stop(): void {
+    this.#abort.abort()
+  }
+
+  /** Whether the read has yet to deliver an entry, or to end. On a log at rest, that must not last. */
+  get isBehind(): boolean {
+    if (this.#state !== 'running') return false
+    const { live, to = Infinity } = this.#request
+    const entries = this.#history.entries()
+    return !live || entries.some(({ index }) => index >= to) || this.#missing(entries).length > 0
+  }
+
+  /** Judges the read so far. */
+  fault(): Fault | undefined {
+    const entries = this.#history.entries()
+    const wrong = this.#wrongIndex(entries)
+    if (wrong !== undefined) return { kind: 'wrong-entry', detail: `entry ${wrong} in ${this}` }
+    const skipped = this.#missing(entries).find(entry => this.#hasPassed(entry))
+    if (skipped !== undefined) return { kind: 'skipped-entry', detail: `entry ${skipped.index} in ${this}` }
+    if (this.#wasCut) return undefined
+    if (this.#isEmptyReplay(entries)) return { kind: 'empty-replay', detail: `${this}` }
+    if (this.#hasFailedNeedlessly(entries)) return { kind: 'needless-failure', detail: `${this}: ${this.error}` }
+    return undefined
+  }
+
+  toString(): string {
+    const call = `${this.#way} ${JSON.stringify(this.#request)} of ${this.#firstAtCall}..${this.#endAtCall}`
+    return `${call}, ${this.#state} with [${this.#delivered.map(({ index }) => index)}]`
+  }
+
+  get #isReverse(): boolean {
+    return this.#way === 'reverse'
+  }
+
+  get #wasCut(): boolean {
+    return this.#history.keptIndex() < Infinity
+  }
+
+  async #read({ ready, afterDelivery }: Pace): Promise<void> {
+    const { signal } = this.#abort
+    const take = (entries: readonly Delivered<T>[]) => {
+      if (entries.length === 0) return undefined
+      const isFirst = this.#delivered.length === 0
+      if (isFirst && !this.#isReverse) this.#firstAtDelivery = this.#log.firstIndex
+      for (const entry of entries) {
+        const delivery = { index: entry.index, serial: this.#history.serialOf(entry) }
+        if (this.#isReverse) this.#delivered.unshift(delivery)
+        else this.#delivered.push(delivery)
+      }
+      return afterDelivery?.(isFirst)
+    }
+
+    try {
+      await WAYS[this.#way](this.#log, { ...this.#request, signal }, { ready, take })
+      const isClosed = ['closing', 'closed'].includes(this.#log.status)
+      this.#state = signal.aborted || (this.#request.live && isClosed) ? 'stopped' : 'complete'
+    } catch (error) {
+      this.#state = signal.aborted ? 'stopped' : 'failed'
+      if (!signal.aborted) this.error = error as WalError
+    }
+    this.#firstAtEnd = this.#log.firstIndex
+  }
+
+  #existedAtCall({ index, serial }: Appended): boolean {
+    return index <= this.#endAtCall && serial < this.#history.nextSerial
+  }
+
+  #selects(entry: Appended): boolean {
+    const { key = entry.key, keyPrefix = '', to = Infinity, live } = this.#request
+    const isInRange = entry.index <= to && (live || entry.index <= this.#endAtCall)
+    return isInRange && entry.key === key && (key ?? '').startsWith(keyPrefix)
+  }
+
+  #mayOmit({ mayBeErased, mayBeHidden }: Appended): boolean {
+    return mayBeErased || (mayBeHidden && this.#request.key !== undefined)
+  }
+
+  /** Where the read starts if it may pass the entries below `firstIndex`. */
+  #startIndex(entries: Appended[], firstIndex: number): number {
+    const { from } = this.#request
+    if (typeof from === 'number') return from
+    const matches = ({ index, timestamp }: Appended) =>
+      from !== 'end' && index >= firstIndex && (from === 'start' || timestamp >= from.timestamp)
+    return entries.find(entry => !this.#existedAtCall(entry) || matches(entry))?.index ?? this.#endAtCall + 1
+  }
+
+  /** The entries that the read owes, and has not delivered. */
+  #missing(entries: Appended[]): Appended[] {
+    const firstIndex = this.#firstAtDelivery ?? this.#firstAtEnd ?? this.#log.firstIndex
+    const start = Math.min(this.#startIndex(entries, firstIndex), this.#delivered[0]?.index ?? Infinity)
+    const serials = new Set(this.#delivered.map(({ serial }) => serial))
+    const owed = entries.filter(entry => entry.index >= start && this.#selects(entry) && !this.#mayOmit(entry))
+    return owed.filter(({ serial }) => !serials.has(serial))
+  }
+
+  /** Whether it is too late to deliver this entry. */
+  #hasPassed({ index, serial }: Appended): boolean {
+    // A read can deliver or end just before a cut. It has passed a later entry only if it has delivered an even later one.
+    if (index > this.#history.keptIndex())
+      return !this.#isReverse && this.#delivered.some(other => other.index > index && other.serial! > serial)
+    if (this.#state === 'complete') return true
+    return this.#delivered.some(other => (this.#isReverse ? other.index < index : other.index > index))
+  }
+
+  /** Finds a delivery that is altered, repeated, out of order, not selected or before the start. */
+  #wrongIndex(entries: Appended[]): number | undefined {
+    const bySerial = new Map(entries.map(entry => [entry.serial, entry]))
+    const earliest = Math.min(this.#startIndex(entries, this.#firstAtCall), this.#endAtCall + 1)
+    let previous = Math.min(earliest - 1, this.#history.keptIndex())
+    for (const { index, serial } of this.#delivered) {
+      if (serial === undefined || index <= previous) return index
+      const entry = bySerial.get(serial)
+      if (entry !== undefined && !this.#selects(entry)) return index
+      previous = index
+    }
+    return undefined
+  }
+
+  /** A replay whose whole range was deleted, and later entries too, must not report that the log was empty. */
+  #isEmptyReplay(entries: Appended[]): boolean {
+    if (this.#state !== 'complete' || this.#delivered.length > 0) return false
+    const start = this.#startIndex(entries, this.#firstAtCall)
+    const hadEntries = entries.some(entry => entry.index >= start && this.#selects(entry) && !this.#mayOmit(entry))
+    return hadEntries && this.#firstAtEnd! > this.#endAtCall + 1
+  }
+
+  #hasFailedNeedlessly(entries: Appended[]): boolean {
+    if (this.error?.code !== 'WAL_TRUNCATED') return false
+    const { live, to, key } = this.#request
+    const last = this.#isReverse ? undefined : this.#delivered.at(-1)
+    const needed = last ? last.index + 1 : Math.min(this.#startIndex(entries, this.#firstAtCall), this.#endAtCall + 1)
+    const isPlainTail = live && to === undefined && key === undefined
+    const mayMeetDeletion = !isPlainTail && entries.some(entry => this.#mayOmit(entry))
+    return needed >= this.#firstAtEnd! && !mayMeetDeletion
+  }
+}
