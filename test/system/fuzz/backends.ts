@@ -37,7 +37,8 @@ export function jetStreamBackend(root: string, connection: NatsConnection): Back
   const name = `fuzz-${randomUUID()}`
   return {
     scratch: root,
-    unsupported: ['rotate', 'getSync', 'compact', 'erase', 'truncateAfter', 'reset'],
+    // A new consumer fixes its start only once the server has answered that there is no checkpoint.
+    unsupported: ['newConsumer', 'rotate', 'getSync', 'compact', 'erase', 'truncateAfter', 'reset'],
     open: ({ highWaterMark }) =>
       openJetStreamWal(connection, name, { encoding, durability: 'disk', lockTimeoutMs: 0, highWaterMark }),
     follow: () => followJetStreamWal(connection, name, { encoding }),

@@ -47,6 +47,7 @@ const WEIGHTS = {
   readers: 8,
   followerReaders: 3,
   idleReplay: 2,
+  newConsumer: 2,
   consume: 3,
   retryLoop: 2,
   startDuringTruncation: 5,

@@ -9,7 +9,7 @@
  */
 import type { WalError, WalReader } from '../../../src/index.js'
 import type { Random } from '../simulation/random.js'
-import { type Delivered, type Request, WAY_NAMES, WAYS, type WayName } from './ways.js'
+import { consumerIn, type Delivered, type Request, WAY_NAMES, WAYS, type WayName } from './ways.js'
 
 export interface Appended {
   /** Grows with each entry that the test creates. Unlike an index, it is never used again. */
@@ -18,7 +18,7 @@ export interface Appended {
   key: string | undefined
   timestamp: number
   mayBeErased: boolean
-  /** A later entry may have deleted it, which hides it from the reads of its key. */
+  /** It may be deleted, which hides it from the reads of its key. */
   mayBeHidden: boolean
 }
 
@@ -35,7 +35,7 @@ export interface History<T> {
 }
 
 export interface ReadPlan {
-  way: WayName
+  way: WayName | { consumerIn: string }
   request: Request
 }
 
@@ -77,7 +77,7 @@ export class Reading<T> {
   /** A read is 'stopped' by `stop()`, and a live one also when its log closes. */
   #state: 'running' | 'complete' | 'failed' | 'stopped' = 'running'
   readonly #log: WalReader<T>
-  readonly #way: WayName
+  readonly #way: ReadPlan['way']
   readonly #request: Request
   readonly #history: History<T>
   readonly #abort = new AbortController()
@@ -124,7 +124,7 @@ export class Reading<T> {
   }
 
   toString(): string {
-    const call = `${this.#way} ${JSON.stringify(this.#request)} of ${this.#firstAtCall}..${this.#endAtCall}`
+    const call = `${JSON.stringify(this.#way)} ${JSON.stringify(this.#request)} of ${this.#firstAtCall}..${this.#endAtCall}`
     return `${call}, ${this.#state} with [${this.#delivered.map(({ index }) => index)}]`
   }
 
@@ -150,8 +150,9 @@ export class Reading<T> {
       return afterDelivery?.(isFirst)
     }
 
+    const read = typeof this.#way === 'string' ? WAYS[this.#way] : consumerIn(this.#way.consumerIn)
     try {
-      await WAYS[this.#way](this.#log, { ...this.#request, signal }, { ready, take })
+      await read(this.#log, { ...this.#request, signal }, { ready, take })
       const isClosed = ['closing', 'closed'].includes(this.#log.status)
       this.#state = signal.aborted || (this.#request.live && isClosed) ? 'stopped' : 'complete'
     } catch (error) {
@@ -165,10 +166,9 @@ export class Reading<T> {
     return index <= this.#endAtCall && serial < this.#history.nextSerial
   }
 
-  #selects(entry: Appended): boolean {
-    const { key = entry.key, keyPrefix = '', to = Infinity, live } = this.#request
-    const isInRange = entry.index <= to && (live || entry.index <= this.#endAtCall)
-    return isInRange && entry.key === key && (key ?? '').startsWith(keyPrefix)
+  #selects(entry: Appended, end = this.#request.live ? Infinity : this.#endAtCall): boolean {
+    const { key = entry.key, keyPrefix = '', to = Infinity } = this.#request
+    return entry.index <= Math.min(to, end) && entry.key === key && (key ?? '').startsWith(keyPrefix)
   }
 
   #mayOmit({ mayBeErased, mayBeHidden }: Appended): boolean {
@@ -182,6 +182,11 @@ export class Reading<T> {
     const matches = ({ index, timestamp }: Appended) =>
       from !== 'end' && index >= firstIndex && (from === 'start' || timestamp >= from.timestamp)
     return entries.find(entry => !this.#existedAtCall(entry) || matches(entry))?.index ?? this.#endAtCall + 1
+  }
+
+  #earliestStart(entries: Appended[]): number {
+    if (this.#request.from === 'start') return this.#firstAtCall
+    return Math.min(this.#startIndex(entries, this.#firstAtCall), this.#endAtCall + 1)
   }
 
   /** The entries that the read owes, and has not delivered. */
@@ -205,12 +210,16 @@ export class Reading<T> {
   /** Finds a delivery that is altered, repeated, out of order, not selected or before the start. */
   #wrongIndex(entries: Appended[]): number | undefined {
     const bySerial = new Map(entries.map(entry => [entry.serial, entry]))
-    const earliest = Math.min(this.#startIndex(entries, this.#firstAtCall), this.#endAtCall + 1)
-    let previous = Math.min(earliest - 1, this.#history.keptIndex())
+    const earliest = Math.min(this.#earliestStart(entries), this.#history.keptIndex() + 1)
+    // If a key is replaced before the first delivery, its replay goes on to the new value.
+    const { key } = this.#request
+    const mayPassEnd = key !== undefined && entries.some(entry => entry.key === key && entry.mayBeHidden)
+    let previous = 0
     for (const { index, serial } of this.#delivered) {
       if (serial === undefined || index <= previous) return index
+      // The history lacks the entries that were cut off, and can lack the newest ones for a moment.
       const entry = bySerial.get(serial)
-      if (entry !== undefined && !this.#selects(entry)) return index
+      if (entry && (index < earliest || !this.#selects(entry, mayPassEnd ? Infinity : undefined))) return index
       previous = index
     }
     return undefined
@@ -228,7 +237,7 @@ export class Reading<T> {
     if (this.error?.code !== 'WAL_TRUNCATED') return false
     const { live, to, key } = this.#request
     const last = this.#isReverse ? undefined : this.#delivered.at(-1)
-    const needed = last ? last.index + 1 : Math.min(this.#startIndex(entries, this.#firstAtCall), this.#endAtCall + 1)
+    const needed = last ? last.index + 1 : this.#earliestStart(entries)
     const isPlainTail = live && to === undefined && key === undefined
     const mayMeetDeletion = !isPlainTail && entries.some(entry => this.#mayOmit(entry))
     return needed >= this.#firstAtEnd! && !mayMeetDeletion
