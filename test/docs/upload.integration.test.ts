@@ -1,5 +1,5 @@
 // Sends a file to the ingestion guide's server with the guide's script. It has 100 MB in a soak run, and otherwise 4 MB.
-import { spawn } from 'node:child_process'
+import { spawn, spawnSync } from 'node:child_process'
 import { randomInt } from 'node:crypto'
 import { once } from 'node:events'
 import { readFileSync, writeFileSync } from 'node:fs'
@@ -178,4 +178,10 @@ it('stops at a refused part, continues once it is corrected, and fails for anoth
   await server.ended
   await using log = await followWal(join(cwd, 'sales'), { encoding })
   await expectLines(log, 4001)
+})
+
+it('fails for a pipe, which the script cannot read twice', () => {
+  const args = ['-c', 'echo 1 | sh -c "$0" upload.sh /dev/stdin monday http://127.0.0.1:1/sales', SCRIPT]
+  const result = spawnSync('sh', args, { cwd: workingDirectory(), encoding: 'utf8' })
+  expect(result).toMatchObject({ status: 1, stderr: '/dev/stdin is not a regular file\n' })
 })
