@@ -7,7 +7,8 @@ import { directory, openLog } from '../../helpers/open-log.js'
 import { walError } from '../../helpers/waiting.js'
 
 const STATE = Buffer.alloc(40_000)
-const storeOn = (fileSystem: SimulatedFileSystem) => snapshotStore('/snapshots', { fileSystem, logger: fakeLogger().logger })
+const storeOn = (fileSystem: SimulatedFileSystem) =>
+  snapshotStore('/snapshots', { fileSystem, logger: fakeLogger().logger })
 
 /** The log has the entries 3 to 8, and snapshots at 2 and 6. Each entry is from another start. */
 async function setup() {
@@ -98,6 +99,14 @@ describe.each([
     const { fs, wal, store, older } = await setup()
     fail(fs, older.path)
     expect(await store.prune(wal)).toEqual({ deleted: [], retainFrom: 3 })
+  })
+
+  it('warns in prune(), which then frees nothing', async () => {
+    const { fs, wal, newer } = await setup()
+    const { logger, lines } = fakeLogger()
+    fail(fs, newer.path)
+    await snapshotStore('/snapshots', { fileSystem: fs, logger }).prune(wal, { keep: 1 })
+    expect(lines).toMatchObject([{ level: 'warn', path: newer.path, reason: expect.stringContaining(error) }])
   })
 
   it('reports WAL_IO, and no loss, if no other one is usable', async () => {
