@@ -15,6 +15,7 @@ import { times } from './data.mjs'
 
 /** A stream that is promoted takes 4,000 to 13,000 bytes. The rest is mostly hidden classes and old hash tables. */
 const LIMIT = 3000
+const RUNS = 3
 const CLIENTS = 20
 const STREAMS_PER_CLIENT = 10
 const EVENT = { item: 'tea' }
@@ -84,7 +85,6 @@ async function promotedBytes(runStream) {
   async function client() {
     for (let i = 0; i < STREAMS_PER_CLIENT; i++) await runStream().then(() => nextTurn())
   }
-  await Promise.all(times(CLIENTS, client))
   times(2, () => globalThis.gc())
   const before = oldBytes()
   await Promise.all(times(CLIENTS, client))
@@ -92,7 +92,10 @@ async function promotedBytes(runStream) {
 }
 
 for (const [name, runStream] of Object.entries(streams)) {
-  const bytes = await promotedBytes(runStream)
+  // The first run also compiles code, and other work of the process can only add to a figure.
+  const runs = []
+  while (runs.length < RUNS) runs.push(await promotedBytes(runStream))
+  const bytes = Math.min(...runs)
   if (bytes > LIMIT) process.exitCode = 1
   console.log(name.padEnd(22), `promoted ${bytes} (limit ${LIMIT})`, bytes > LIMIT ? 'OVER LIMIT' : '')
 }
