@@ -32,8 +32,8 @@ const fileOf = (lines: number) => Array.from({ length: lines }, (_, n) => `{"ite
 
 beforeAll(() => requireTools('curl'))
 
-function startClient(cwd: string, port: number) {
-  const args = ['-c', SCRIPT, 'upload.sh', 'sales.ndjson', 'monday', `http://127.0.0.1:${port}/sales`]
+function startClient(cwd: string, port: number, account = 'acme') {
+  const args = ['-c', SCRIPT, 'upload.sh', 'sales.ndjson', 'monday', `http://${account}@127.0.0.1:${port}/sales`]
   const child = spawn('sh', args, { cwd, detached: true, env: { PATH: process.env['PATH'] } })
   function kill(): void {
     if (child.exitCode === null && child.signalCode === null) process.kill(-child.pid!, 'SIGKILL')
@@ -178,6 +178,27 @@ it('stops at a refused part, continues once it is corrected, and fails for anoth
   await server.ended
   await using log = await followWal(join(cwd, 'sales'), { encoding })
   await expectLines(log, 4001)
+})
+
+it('sends a confirmed file again to another account or server, but not to the same', async () => {
+  const received: string[] = []
+  async function listen(name: string): Promise<number> {
+    const port = await freePort()
+    const server = createServer((request, response) => {
+      received.push(atob(request.headers.authorization!.replace('Basic ', '')) + name)
+      response.end()
+    }).listen(port, '127.0.0.1')
+    onTestFinished(() => server.close().closeAllConnections())
+    await once(server, 'listening')
+    return port
+  }
+
+  const cwd = workingDirectory()
+  writeFileSync(join(cwd, 'sales.ndjson'), fileOf(1))
+  for (const port of [await listen('staging'), await listen('production')])
+    for (const account of ['ada', 'ada', 'bob'])
+      expect(await startClient(cwd, port, account).ended).toMatchObject({ code: 0 })
+  expect(received).toEqual(['ada:staging', 'bob:staging', 'ada:production', 'bob:production'])
 })
 
 it('fails for a pipe, which the script cannot read twice', () => {
