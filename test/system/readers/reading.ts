@@ -7,9 +7,9 @@
  * The expected entries come from the test's own history. The log supplies only the timing that no model can predict: how
  * far it had committed at the call, and how far it had deleted at a delivery. Callers check both against their models.
  */
-import type { WalError, WalReader } from '../../../src/index.js'
+import type { ReadableWal, WalError, WalReader } from '../../../src/index.js'
 import type { Random } from '../simulation/random.js'
-import { consumerIn, type Delivered, type Request, WAY_NAMES, WAYS, type WayName } from './ways.js'
+import { consumerIn, type Delivered, type Request, viewIn, WAY_NAMES, WAYS, type WayName } from './ways.js'
 
 export interface Appended {
   /** Grows with each entry that the test creates. Unlike an index, it is never used again. */
@@ -35,9 +35,14 @@ export interface History<T> {
 }
 
 export interface ReadPlan {
-  way: WayName | { consumerIn: string }
+  way: WayName | { consumerIn: string } | { viewIn: string }
   request: Request
+  /** A later moment counts as the call, and the test cannot observe it. */
+  isCallDeferred?: boolean
 }
+
+/** The current indexes of the log. A shared log does not show them itself. */
+type Bounds = Pick<WalReader<unknown>, 'firstIndex' | 'committedIndex'>
 
 export interface Pace {
   ready?: Promise<unknown> | undefined
@@ -52,7 +57,7 @@ export interface Fault {
 /** Picks a read that is valid for the log as it is now. */
 export function planRead(
   random: Random,
-  { firstIndex, committedIndex }: Pick<WalReader<unknown>, 'firstIndex' | 'committedIndex'>,
+  { firstIndex, committedIndex }: Bounds,
   { key, timestamp }: { key: string; timestamp: number },
 ): ReadPlan {
   const way = random.pick(...WAY_NAMES)
@@ -68,6 +73,11 @@ export function planRead(
   return { way, request }
 }
 
+function wayOf(way: ReadPlan['way']) {
+  if (typeof way === 'string') return WAYS[way]
+  return 'viewIn' in way ? viewIn(way.viewIn) : consumerIn(way.consumerIn)
+}
+
 /** Starts a read, and records what it delivers. */
 export class Reading<T> {
   /** Never rejects. */
@@ -76,7 +86,8 @@ export class Reading<T> {
   error: WalError | undefined
   /** A read is 'stopped' by `stop()`, and a live one also when its log closes. */
   #state: 'running' | 'complete' | 'failed' | 'stopped' = 'running'
-  readonly #log: WalReader<T>
+  readonly #log: ReadableWal<T>
+  readonly #bounds: Bounds
   readonly #way: ReadPlan['way']
   readonly #request: Request
   readonly #history: History<T>
@@ -85,16 +96,20 @@ export class Reading<T> {
   readonly #delivered: { index: number; serial: number | undefined }[] = []
   readonly #firstAtCall: number
   readonly #endAtCall: number
+  /** The highest end that the read may have taken for the one at its call. */
+  #latestEnd: number
   #firstAtDelivery: number | undefined
   #firstAtEnd: number | undefined
 
-  constructor(log: WalReader<T>, { way, request }: ReadPlan, history: History<T>, pace: Pace = {}) {
+  constructor(log: ReadableWal<T>, bounds: Bounds, plan: ReadPlan, history: History<T>, pace: Pace = {}) {
     this.#log = log
-    this.#way = way
-    this.#request = request
+    this.#bounds = bounds
+    this.#way = plan.way
+    this.#request = plan.request
     this.#history = history
-    this.#firstAtCall = log.firstIndex
-    this.#endAtCall = log.committedIndex
+    this.#firstAtCall = bounds.firstIndex
+    this.#endAtCall = bounds.committedIndex
+    this.#latestEnd = plan.isCallDeferred ? Infinity : this.#endAtCall
     this.ended = this.#read(pace)
   }
 
@@ -141,7 +156,7 @@ export class Reading<T> {
     const take = (entries: readonly Delivered<T>[]) => {
       if (entries.length === 0) return undefined
       const isFirst = this.#delivered.length === 0
-      if (isFirst && !this.#isReverse) this.#firstAtDelivery = this.#log.firstIndex
+      if (isFirst && !this.#isReverse) this.#firstAtDelivery = this.#bounds.firstIndex
       for (const entry of entries) {
         const delivery = { index: entry.index, serial: this.#history.serialOf(entry) }
         if (this.#isReverse) this.#delivered.unshift(delivery)
@@ -149,21 +164,23 @@ export class Reading<T> {
       }
       return afterDelivery?.(isFirst)
     }
+    const calledAgain = () => {
+      this.#latestEnd = this.#bounds.committedIndex
+    }
 
-    const read = typeof this.#way === 'string' ? WAYS[this.#way] : consumerIn(this.#way.consumerIn)
     try {
-      await read(this.#log, { ...this.#request, signal }, { ready, take })
+      await wayOf(this.#way)(this.#log, { ...this.#request, signal }, { ready, take, calledAgain })
       const isClosed = ['closing', 'closed'].includes(this.#log.status)
       this.#state = signal.aborted || (this.#request.live && isClosed) ? 'stopped' : 'complete'
     } catch (error) {
       this.#state = signal.aborted ? 'stopped' : 'failed'
       if (!signal.aborted) this.error = error as WalError
     }
-    this.#firstAtEnd = this.#log.firstIndex
+    this.#firstAtEnd = this.#bounds.firstIndex
   }
 
   #existedAtCall({ index, serial }: Appended): boolean {
-    return index <= this.#endAtCall && serial < this.#history.nextSerial
+    return index <= this.#latestEnd && serial < this.#history.nextSerial
   }
 
   #selects(entry: Appended, end = this.#request.live ? Infinity : this.#endAtCall): boolean {
@@ -181,7 +198,7 @@ export class Reading<T> {
     if (typeof from === 'number') return from
     const matches = ({ index, timestamp }: Appended) =>
       from !== 'end' && index >= firstIndex && (from === 'start' || timestamp >= from.timestamp)
-    return entries.find(entry => !this.#existedAtCall(entry) || matches(entry))?.index ?? this.#endAtCall + 1
+    return entries.find(entry => !this.#existedAtCall(entry) || matches(entry))?.index ?? this.#latestEnd + 1
   }
 
   #earliestStart(entries: Appended[]): number {
@@ -191,7 +208,7 @@ export class Reading<T> {
 
   /** The entries that the read owes, and has not delivered. */
   #missing(entries: Appended[]): Appended[] {
-    const firstIndex = this.#firstAtDelivery ?? this.#firstAtEnd ?? this.#log.firstIndex
+    const firstIndex = this.#firstAtDelivery ?? this.#firstAtEnd ?? this.#bounds.firstIndex
     const start = Math.min(this.#startIndex(entries, firstIndex), this.#delivered[0]?.index ?? Infinity)
     const serials = new Set(this.#delivered.map(({ serial }) => serial))
     const owed = entries.filter(entry => entry.index >= start && this.#selects(entry) && !this.#mayOmit(entry))
@@ -212,14 +229,15 @@ export class Reading<T> {
     const bySerial = new Map(entries.map(entry => [entry.serial, entry]))
     const earliest = Math.min(this.#earliestStart(entries), this.#history.keptIndex() + 1)
     // If a key is replaced before the first delivery, its replay goes on to the new value.
-    const { key } = this.#request
+    const { key, live } = this.#request
     const mayPassEnd = key !== undefined && entries.some(entry => entry.key === key && entry.mayBeHidden)
+    const end = live || mayPassEnd ? Infinity : this.#latestEnd
     let previous = 0
     for (const { index, serial } of this.#delivered) {
       if (serial === undefined || index <= previous) return index
       // The history lacks the entries that were cut off, and can lack the newest ones for a moment.
       const entry = bySerial.get(serial)
-      if (entry && (index < earliest || !this.#selects(entry, mayPassEnd ? Infinity : undefined))) return index
+      if (entry && (index < earliest || !this.#selects(entry, end))) return index
       previous = index
     }
     return undefined
@@ -230,7 +248,7 @@ export class Reading<T> {
     if (this.#state !== 'complete' || this.#delivered.length > 0) return false
     const start = this.#startIndex(entries, this.#firstAtCall)
     const hadEntries = entries.some(entry => entry.index >= start && this.#selects(entry) && !this.#mayOmit(entry))
-    return hadEntries && this.#firstAtEnd! > this.#endAtCall + 1
+    return hadEntries && this.#firstAtEnd! > this.#latestEnd + 1
   }
 
   #hasFailedNeedlessly(entries: Appended[]): boolean {

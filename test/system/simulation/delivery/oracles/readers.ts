@@ -44,7 +44,7 @@ export async function checkRead(service: Service, log: WalReader<Payload>, plan:
   const history = historyOf(service)
   if (log === service.wal && log.committedIndex < Math.min(model.lastIndex, history.keptIndex()))
     run.alarm('safety:acknowledged-entry-not-committed', `entry ${model.lastIndex}`)
-  const reading = new Reading(log, plan, history, pace)
+  const reading = new Reading(log, log, plan, history, pace)
   run.trace('read', log === service.wal ? 'of the writer:' : 'of the follower:', `${reading}`)
   service.readers++
 

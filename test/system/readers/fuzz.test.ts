@@ -1,0 +1,108 @@
+// Random readers of a shared log beside appends, retention and truncateBefore(). The programs of ../fuzz need a whole Wal.
+// A seed fixes the calls, but their timing depends on real I/O. Repeat a seed to see a failure again.
+import { expect, onTestFinished, test } from 'vitest'
+import { internalsOf } from '../../../src/core/internals.js'
+import type { ReadableWal, Wal } from '../../../src/index.js'
+import { deferred } from '../../../src/util/waiters.js'
+import { eventually, sharedFixture } from '../../extensions/shared/helpers.js'
+import { CAN_SHARE } from '../../helpers/platform.js'
+import { IS_SOAK } from '../../helpers/tier.js'
+import { turns } from '../../helpers/waiting.js'
+import { Random } from '../simulation/random.js'
+import { type Appended, type History, planRead, Reading, type ReadPlan } from './reading.js'
+
+const SEEDS = Array.from({ length: IS_SOAK ? 300 : 12 }, (_, i) => i + 1)
+const ROUNDS = 5
+const READERS_PER_ROUND = 8
+const KEYS = ['a', 'ab', 'b', 'quiet']
+
+const timestampOf = (index: number) => 1_700_000_000_000 + index
+
+/** Turns some plans into a consumer or a view, and marks the readers for which semantics.md names a later call. */
+function vary(random: Random, { way, request }: ReadPlan, directory: string, isShared: boolean): ReadPlan {
+  const { key: _key, to: _to, ...ofConsumer } = { ...request, live: true }
+  const from = random.pick(request.from, 'end')
+  const plain = { way, request, isCallDeferred: isShared && !request.live }
+  const consumer = {
+    way: { consumerIn: directory },
+    request: { ...ofConsumer, from },
+    isCallDeferred: from === 'start',
+  }
+  const view: ReadPlan = { way: { viewIn: directory }, request: { ...ofConsumer, from: 'start' } }
+  return random.pick(plain, plain, plain, plain, consumer, view)
+}
+
+test.runIf(CAN_SHARE).each(SEEDS)('each reader delivers every entry from its start, or fails (seed %d)', async seed => {
+  const random = new Random(seed)
+  const { directory, share } = sharedFixture()
+  const maxEntries = random.pick(3, 8)
+  const options = { rotation: { maxEntries }, retention: { maxSegments: 1 + random.below(4), holdForConsumers: false } }
+  const owning = deferred<Wal<unknown>>()
+  const owner = await share({ ...options, onOwner: wal => owning.resolve(wal) })
+  const owned = await owning.promise
+  const client = await share(options)
+
+  const entries: Appended[] = []
+  const history: History<unknown> = {
+    nextSerial: Infinity,
+    entries: () => entries,
+    serialOf: ({ index, data }) => (data === index ? index : undefined),
+    keptIndex: () => Infinity,
+  }
+  const readings: Reading<unknown>[] = []
+  onTestFinished(async () => {
+    for (const reading of readings) reading.stop()
+    await Promise.all(readings.map(({ ended }) => ended))
+  })
+
+  /** Never appends to `owned`, whose latest entries a client may take for new ones. */
+  async function append(keys: (string | undefined)[]): Promise<void> {
+    const writer = random.pick(owner, client)
+    const appends = keys.map(async key => {
+      const index = entries.length + 1
+      const timestamp = timestampOf(index)
+      entries.push({ serial: index, index, key, timestamp, mayBeErased: false, mayBeHidden: false })
+      expect(await writer.append(index, { key, timestamp })).toBe(index)
+    })
+    await Promise.all(appends)
+  }
+
+  /** No append may be in flight, so that the record says exactly where the log ends. */
+  function startReader(log: ReadableWal<unknown>, roundEnded: Promise<void>): void {
+    const { shared } = internalsOf(log)!
+    const bounds = {
+      get firstIndex() {
+        return (shared?.follower ?? owned).firstIndex
+      },
+      get committedIndex() {
+        return entries.length
+      },
+    }
+    const timestamp = timestampOf(entries.length + 1 - random.below(maxEntries))
+    const read = planRead(random, owned, { key: random.pick(...KEYS), timestamp })
+    const plan = vary(random, read, `${directory}-reader-${readings.length}`, shared !== undefined)
+    const pause = random.pick(0, 0, 1, 20)
+    const pace = { ready: random.maybe(0.2, roundEnded), afterDelivery: () => turns(pause) }
+    readings.push(new Reading(log, bounds, plan, history, pace))
+  }
+
+  for (let round = 0; round < ROUNDS; round++) {
+    const ended = deferred<void>()
+    for (let i = 0; i < READERS_PER_ROUND; i++) startReader(random.pick(owned, owner, client, client), ended.promise)
+    try {
+      await turns(random.pick(0, 1, 50))
+      const length = 1 + random.below(maxEntries * random.pick(1, 1, 5))
+      await append(Array.from({ length }, () => random.pick(undefined, 'a', 'ab', 'b')))
+      if (random.chance(0.3)) await owned.truncateBefore(entries.length + 1 - random.below(length))
+    } finally {
+      ended.resolve()
+    }
+  }
+  await append(KEYS)
+
+  await eventually(() =>
+    expect(readings.filter(reading => reading.isBehind && !reading.fault()).map(String)).toEqual([]),
+  )
+  expect(readings.flatMap(reading => reading.fault() ?? [])).toEqual([])
+  expect(readings.flatMap(({ error }) => error ?? []).filter(({ code }) => code !== 'WAL_TRUNCATED')).toEqual([])
+})
