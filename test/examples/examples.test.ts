@@ -189,3 +189,14 @@ it('prints the tested collector.ts unchanged in collector.md', () => {
   const blocks = Array.from(guide.matchAll(/^```ts[^\n]*\n(.*?)```/gms), ([, code]) => code!)
   expect(blocks.join('\n')).toBe(example.slice(example.indexOf('import ')))
 })
+
+it('gives the true line counts of the compared programs in performance.md', () => {
+  const cells = readProjectFile('docs/reference/performance.md').matchAll(
+    /\[(\d+)\]\([./]+examples\/(comparison\/.+?)\.ts\)/g,
+  )
+  const stated = Object.fromEntries(Array.from(cells, ([, count, name]) => [name, Number(count)]))
+  const countLines = (name: string) => sourceOf(name).match(/^ *(?!\/\/)\S/gm)!.length
+  const compared = examples.filter(name => name.startsWith('comparison/'))
+  expect(compared).toHaveLength(6)
+  expect(stated).toEqual(Object.fromEntries(compared.map(name => [name, countLines(name)])))
+})

@@ -169,7 +169,7 @@ class Service {
     this.#run.trace('step', step)
     const { disk } = this.#machine
     const owner = this.#owner()
-    const isSegment = (path: string) => path.endsWith('.wal')
+    const isSegment = (path: string) => /\.(wal|ndjson)$/.test(path)
 
     if (step.do === 'powerLoss') this.#losePower()
     else if (step.do === 'powerLossAfterDuplicate') this.#losesPowerAfterDuplicate = true
