@@ -245,7 +245,8 @@ export class Reading<T> {
 
   /** A replay whose whole range was deleted, and later entries too, must not report that the log was empty. */
   #isEmptyReplay(entries: Appended[]): boolean {
-    if (this.#state !== 'complete' || this.#delivered.length > 0) return false
+    // A tail with `to` is no replay: the rule lets it pass a range that the log had at the call.
+    if (this.#request.live || this.#state !== 'complete' || this.#delivered.length > 0) return false
     const start = this.#startIndex(entries, this.#firstAtCall)
     const hadEntries = entries.some(entry => entry.index >= start && this.#selects(entry) && !this.#mayOmit(entry))
     return hadEntries && this.#firstAtEnd! > this.#latestEnd + 1
