@@ -1,5 +1,5 @@
 // Regenerates the screenshots in docs/pictures. With a directory argument, it also saves every other view there.
-// Needs Chromium and pngquant.
+// Needs Chromium, pngquant and zopflipng.
 import { execFileSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer } from 'node:http'
@@ -72,6 +72,7 @@ async function capture(page, name, route = name) {
   await page.screenshot({ path, fullPage: true })
   // The pictures are part of the package. With 64 colors, they take a third of the space.
   execFileSync('pngquant', ['--force', '--strip', '--nofs', '--ext', '.png', '64', path])
+  execFileSync('zopflipng', ['-y', '--filters=0', path, path])
 }
 
 async function captureDeletions(page) {
