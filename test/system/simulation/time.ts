@@ -99,7 +99,8 @@ export function installVirtualTime(): void {
     clearInterval: cancel,
   })
   Object.assign(promises, {
-    setImmediate: () => new Promise<void>(resolve => schedule(0, resolve)),
+    // A crash must not cancel this wait. All simulated processes share the feeds' scheduler, which would stop for good.
+    setImmediate: () => sleep(0),
     setTimeout: (delayMs: number) => new Promise<void>(resolve => schedule(delayMs, resolve)),
   })
   performance.now = () => clock.now
