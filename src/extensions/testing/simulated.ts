@@ -72,7 +72,7 @@ export class SimulatedFileSystem implements FileSystem {
       perform: (call, effect) => this.#perform(call, effect),
       performSync: (call, effect) => this.#performSync(call, effect),
       nextSequence: () => this.#disk.nextSequence(),
-      freeBytes: () => this.#freeBytes(),
+      freeBytes: disk => this.#freeBytes(disk),
     }
   }
 
@@ -279,7 +279,7 @@ export class SimulatedFileSystem implements FileSystem {
   }
 
   freeBytes(): Promise<number> {
-    return Promise.resolve(Math.max(0, this.#freeBytes()))
+    return Promise.resolve(Math.max(0, this.#freeBytes(this.#disk)))
   }
 
   isLocked(path: string): Promise<boolean> {
@@ -378,8 +378,8 @@ export class SimulatedFileSystem implements FileSystem {
     file.handles--
   }
 
-  #freeBytes(): number {
-    return this.capacityBytes === Number.POSITIVE_INFINITY ? this.capacityBytes : this.capacityBytes - this.usedBytes
+  #freeBytes(disk: Disk): number {
+    return this.capacityBytes === Number.POSITIVE_INFINITY ? this.capacityBytes : this.capacityBytes - disk.usedBytes()
   }
 
   #fileAt(path: string): FileNode {

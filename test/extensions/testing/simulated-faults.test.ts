@@ -254,6 +254,27 @@ describe('failNth', () => {
 })
 
 describe('a full disk', () => {
+  test('limits what a failed O_DSYNC write leaves', async () => {
+    const used: number[] = []
+    for (let seed = 0; seed < 20; seed++) {
+      const fs = new SimulatedFileSystem({ seed, capacityBytes: 2 * BLOCK })
+      const file = await fs.open('/a', 'create', { dsync: true })
+      fs.failNth(1)
+      await expect(put(file, 'x'.repeat(8 * BLOCK))).rejects.toMatchObject({ code: 'EIO' })
+      used.push(fs.usedBytes)
+    }
+    expect(Math.max(...used)).toBe(2 * BLOCK)
+  })
+
+  test.each(['crashImage', 'killImage'] as const)('limits what the writes in flight leave in a %s()', async image => {
+    const fs = new SimulatedFileSystem({ capacityBytes: 2 * BLOCK })
+    const files = [await durableFile(fs, '', '/a'), await durableFile(fs, '', '/b')]
+    const writes = files.map(file => put(file, 'x'.repeat(8 * BLOCK)))
+    const used = Array.from({ length: 20 }, (_, seed) => fs[image]({ seed }).usedBytes)
+    await Promise.allSettled(writes)
+    expect(Math.max(...used)).toBe(2 * BLOCK)
+  })
+
   test('causes a short write, then ENOSPC until space is freed', async () => {
     const fs = new SimulatedFileSystem({ capacityBytes: 3 * BLOCK })
     const other = await durableFile(fs, 'o', '/o')

@@ -25,5 +25,5 @@ export interface FileHost {
   perform<T>(call: Call, effect: Effect<T>): Promise<T>
   performSync<T>(call: Call, effect: Effect<T>): T
   nextSequence(): number
-  freeBytes(): number
+  freeBytes(disk: Disk): number
 }

@@ -146,27 +146,32 @@ export class SimulatedFile implements File {
         throw misuseError('the buffer was modified while its write was in flight', this.path)
       return this.#store(disk, data.subarray(0, limit), position)
     }
+    const fitting = (disk: Disk) => this.#partThatFits(disk, data, position)
     return {
       apply: disk => write(disk, length),
       short: (disk, limit) => write(disk, Math.min(limit, length)),
-      powerLoss: disk => disk.file(this.#file.id)?.write(disk.nextSequence(), data, position),
+      powerLoss: disk => disk.file(this.#file.id)?.write(disk.nextSequence(), fitting(disk), position),
       kill: (disk, random) => {
         // SIGKILL interrupts a write at a page boundary, and can arrive before the sync of O_DSYNC.
-        const written = data.subarray(0, random.below(length / PAGE_BYTES + 2) * PAGE_BYTES)
+        const written = fitting(disk).subarray(0, random.below(length / PAGE_BYTES + 2) * PAGE_BYTES)
         disk.file(this.#file.id)?.write(disk.nextSequence(), written, position)
       },
       fail: (disk, random) => {
-        if (this.#dsync) this.#failWriteThrough(disk, data, position, random)
+        if (this.#dsync) this.#failWriteThrough(disk, fitting(disk), position, random)
       },
       range: { file: this.#file.id, from: position, to: position + length },
     }
   }
 
   #store(disk: Disk, data: Uint8Array, position: number): number {
-    const bytesThatFit = this.#file.bytesThatFit(position, data.length, this.#host.freeBytes())
-    if (bytesThatFit === 0 && data.length > 0) throw this.#error('ENOSPC', 'write')
-    this.#put(disk, data.subarray(0, bytesThatFit), position)
-    return bytesThatFit
+    const part = this.#partThatFits(disk, data, position)
+    if (part.length === 0 && data.length > 0) throw this.#error('ENOSPC', 'write')
+    this.#put(disk, part, position)
+    return part.length
+  }
+
+  #partThatFits(disk: Disk, data: Uint8Array, position: number): Uint8Array {
+    return data.subarray(0, this.#file.bytesThatFit(position, data.length, this.#host.freeBytes(disk)))
   }
 
   /** An O_DSYNC write can fail after some of it is durable. The rest is either not written or fails in writeback. */
