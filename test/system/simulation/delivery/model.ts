@@ -21,6 +21,8 @@ export interface Message extends Item {
   index?: number
   /** When that was. An append can wait for space long after `createdAt`. */
   storedAt?: number
+  /** Set if its append was rejected with an error that means that nothing was written. */
+  isRefused?: boolean
   /** When `truncateAfter()`, a crash or a restore removed it. */
   truncatedAt?: number
   /** Set once a compaction has begun that can erase it. */

@@ -7,6 +7,12 @@ import { isSyncFailure } from '../../world/disk.js'
 import { type Consumer, ReportError, SinkError } from '../consumer.js'
 import type { Operation, Service } from '../service.js'
 
+const DEFAULT_RESERVE_BYTES = 256 * 1024
+/** A segment header and both manifest slots. */
+const RECOVERY_OVERHEAD_BYTES = 3 * 4096
+/** All of a stored entry but its filler, in either format and with a commit of its own. */
+const MAX_ENTRY_OVERHEAD_BYTES = 300
+
 export function watchErrors(service: Service): void {
   const followsFailedSync = (error: WalError) => service.hasFailedSync && isSyncFailure(error)
   service.on('rejection', (operation, error) => {
@@ -38,7 +44,12 @@ function explainsRejection(
       // The default reserve exists for these calls. A restored or copied log has had no chance to create one.
       const usesReserve = ['open', 'truncateBefore'].includes(name) && !reserveBytes && service.directory === '/log'
       const isFull = service.wasDiskFull(startedAt) || retention?.maxBytes !== undefined
-      return isFull && (!usesReserve || (name === 'open' && allows('unsyncedReserve', service.mayLackReserve)))
+      if (!isFull || !usesReserve) return isFull
+      if (name !== 'open') return false
+      return (
+        allows('unsyncedReserve', service.mayLackReserve) ||
+        allows('largeRecovery', service.wasDiskFull(startedAt) && exceedsReserve(service, message))
+      )
     }
     case 'WAL_IO':
     case 'WAL_CORRUPT': {
@@ -65,6 +76,13 @@ function explainsRejection(
     default:
       return false
   }
+}
+
+/** Whether recovery asks for more than the reserve, and for no more than a copy of the unsynced entries takes. */
+function exceedsReserve({ unsynced }: Service, message: string): boolean {
+  const statedBytes = Number(/recovery needs (\d+) bytes/.exec(message)?.[1])
+  const copiedBytes = unsynced.reduce((sum, { data }) => sum + data.filler.length + MAX_ENTRY_OVERHEAD_BYTES, 0)
+  return statedBytes > DEFAULT_RESERVE_BYTES && statedBytes <= copiedBytes + RECOVERY_OVERHEAD_BYTES
 }
 
 /** Whether a segment that was damaged at this time has no key table. A power loss can tear one, and a cut outdate it. */
