@@ -6,6 +6,7 @@ import { Random } from './random.js'
 import { requests } from './requests/application.js'
 import { type Application, Run, type RunOptions, type Scenario } from './run.js'
 import { snapshots } from './snapshots/application.js'
+import { replaceFeedScheduler } from './world/feeds.js'
 
 const APPLICATIONS: Record<string, Application<object>> = {
   calls,
@@ -33,5 +34,6 @@ function chooseApplication(seed: number): string {
 }
 
 export function simulate(scenario: Scenario, options: RunOptions = {}): Promise<Run> {
+  replaceFeedScheduler()
   return new Run(options).execute(applicationOf(scenario.application), scenario)
 }

@@ -99,8 +99,7 @@ export function installVirtualTime(): void {
     clearInterval: cancel,
   })
   Object.assign(promises, {
-    // A crash must not cancel this wait. All simulated processes share the feeds' scheduler, which would stop for good.
-    setImmediate: () => sleep(0),
+    setImmediate: () => new Promise<void>(resolve => schedule(0, resolve)),
     setTimeout: (delayMs: number) => new Promise<void>(resolve => schedule(delayMs, resolve)),
   })
   performance.now = () => clock.now

@@ -1,6 +1,7 @@
 import { SimulatedFileSystem, type SimulatedOperation } from '../../../../src/extensions/testing/index.js'
 import { Random } from '../random.js'
 import { after, clock, never, productTimers, sleep } from '../time.js'
+import { replaceFeedScheduler } from './feeds.js'
 
 const SECTOR_BYTES = 512
 const HEADER_BYTES = 4096
@@ -43,6 +44,7 @@ export class Disk {
     this.fileSystem = this.#mount(previous[how]({ seed }))
     previous.slow = never
     for (const timer of productTimers()) timer.cancel()
+    replaceFeedScheduler()
   }
 
   fill(freeBytes: number, until: number): void {
