@@ -106,6 +106,7 @@ export class Ledger {
       const log = await openWal(DIRECTORY, { ...options, fileSystem: copy.disk })
       const entries = await log.replay().toArray()
       this.#checkOrder(entries)
+      this.#checkKeys(entries)
       this.#checkHead(log, copy)
       await this.#checkClaims(log, entries, copy)
       await checkKey(log, entries, KEYS[copy.at % KEYS.length]!)
@@ -117,9 +118,9 @@ export class Ledger {
   #learnIndexes({ firstIndex, lastIndex }: { firstIndex: number; lastIndex: number }): void {
     for (let index = firstIndex; index <= lastIndex; index++) {
       try {
-        const { data, key } = this.#wal.getSync(index)
+        const { data } = this.#wal.getSync(index)
         this.#indexes.set(data.id, index)
-        this.keys.set(index, key)
+        this.keys.set(index, this.#world.keys.get(data.id))
       } catch {
         this.keys.delete(index)
         this.#firstUnseenIndex = Math.min(this.#firstUnseenIndex, index)
@@ -138,6 +139,12 @@ export class Ledger {
         throw new Violation(`the batch of value ${id} is incomplete`)
       lastIds.set(group, id)
     }
+  }
+
+  #checkKeys(entries: readonly Entry<Value>[]): void {
+    const { keys } = this.#world
+    for (const { data, key } of entries)
+      if (keys.has(data.id) && key !== keys.get(data.id)) throw new Violation(`the key of value ${data.id} has changed`)
   }
 
   #checkHead(log: Wal<Value>, { releasedIndex }: Copy): void {

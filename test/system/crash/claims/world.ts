@@ -33,6 +33,8 @@ export class World {
   readonly uploads: Upload[] = []
   /** The inputs of atomicWritable(), which any process may repeat. */
   readonly requests: Value[][] = []
+  /** The key that each value was written with, by id, if it is one of `KEYS`. */
+  readonly keys = new Map<number, string | undefined>()
   /** The application has allowed the deletion of the entries up to here. */
   releasedIndex = 0
   nextId = 1
