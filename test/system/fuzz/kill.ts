@@ -10,7 +10,7 @@ import { followWal, openWal, text, WalError } from '../../../src/index.js'
 import { execFileSync } from '../../helpers/sync-process.js'
 import type { LogState } from '../crash/oracle.js'
 import { readState } from '../crash/read-state.js'
-import { replayLedger, serialize } from './ledger.js'
+import { highestFirstIndex, replayLedger, serialize } from './ledger.js'
 import { mountSmallDisk } from './mounts.js'
 import type { ProcessFaults, Program } from './program.js'
 import { EMPTY_LOG, HANG_MS } from './runner.js'
@@ -46,7 +46,7 @@ export async function runWithKills(root: string, programs: readonly Program[], d
       const job = { directory, scratch: root, ledger, program, state, hasResourceLimits }
       const results = await Promise.allSettled([
         runChild(job).finally(() => exited.abort()),
-        follow(directory, exited.signal),
+        follow(job, exited.signal),
       ])
       for (const result of results) if (result.status === 'rejected') throw result.reason
 
@@ -94,13 +94,15 @@ async function runChild(job: Job): Promise<void> {
 }
 
 /** A follower must see every entry that is not erased, in order, and no corruption, whatever happens to the writer. */
-async function follow(directory: string, signal: AbortSignal): Promise<void> {
+async function follow({ directory, ledger, program, state }: Job, signal: AbortSignal): Promise<void> {
   try {
     await using follower = await followWal(directory, { encoding: text(), waitForLog: true, signal })
     let next: number | undefined
     for await (const { index, data } of follower.tail({ signal })) {
-      assert(index >= (next ?? index), 'a follower repeated an entry')
-      for (let skipped = next ?? index; skipped < index; skipped++) {
+      // The child records each call before it makes it. Retention leaves no record.
+      next ??= program.options.retention ? index : Math.min(index, highestFirstIndex(ledger, state))
+      assert(index >= next, 'a follower repeated an entry')
+      for (let skipped = next; skipped < index; skipped++) {
         const isErased = await follower.get(skipped).then(
           () => false,
           error => error.code === 'WAL_ERASED' || Promise.reject(error),

@@ -24,13 +24,30 @@ export function appendRecord(fd: number, record: LedgerRecord): boolean {
   return writeSync(fd, line) === Buffer.byteLength(line)
 }
 
-/** Rebuilds the oracle of a dead process whose log initially contained `state`. */
-export function replayLedger(path: string, state: LogState, headMayAdvance: boolean): Oracle {
+function readRecords(path: string): LedgerRecord[] {
   // The last element is empty or a partial line.
-  const records = readFileSync(path, 'utf8')
+  return readFileSync(path, 'utf8')
     .split('\n')
     .slice(0, -1)
     .map(deserialize<LedgerRecord>)
+}
+
+/** The highest `firstIndex` that the calls so far can have given a log without retention that initially contained `state`. */
+export function highestFirstIndex(path: string, state: LogState): number {
+  let highest = state.firstIndex
+  for (const record of readRecords(path)) {
+    if ('headMayAdvance' in record) return Infinity
+    if (!('change' in record)) continue
+    const { change } = record
+    if (change.kind === 'truncateBefore') highest = Math.max(highest, change.index)
+    if (change.kind === 'reset') highest = Math.max(highest, change.nextIndex)
+  }
+  return highest
+}
+
+/** Rebuilds the oracle of a dead process whose log initially contained `state`. */
+export function replayLedger(path: string, state: LogState, headMayAdvance: boolean): Oracle {
+  const records = readRecords(path)
   const rejected = new Set(
     records.flatMap(record => ('outcome' in record && record.outcome === 'rejected' ? record.id : [])),
   )
