@@ -25,6 +25,8 @@ interface Image {
   readonly disk: SimulatedFileSystem
   readonly root: string
   readonly floor: Version
+  /** The sink has let retention delete the results up to here. */
+  readonly releasedIndex: number
 }
 
 type Logs = Awaited<ReturnType<typeof openLogs>>
@@ -54,8 +56,13 @@ async function recover(image: Image, versions: Versions): Promise<Version> {
   const version = versions.shownBy(store)
   ok(includes(version, image.floor), `Version ${image.floor.id} was shown, but ${image.root} lacks it`)
 
+  const { firstIndex } = logs.output
+  ok(
+    firstIndex <= image.releasedIndex + 1,
+    `The output starts at ${firstIndex}, but its sink is at ${image.releasedIndex}`,
+  )
   const results = (await logs.output.replay().toArray()).map(({ data }) => (data as { id: number }).id)
-  deepStrictEqual(results, version.results.slice(logs.output.firstIndex - 1))
+  deepStrictEqual(results, version.results.slice(firstIndex - 1))
   const calls = (await logs.input.replay().toArray()).flatMap(callsFor)
   deepStrictEqual(version.calls, calls.slice(0, version.calls.length))
   await store.close()
@@ -78,6 +85,7 @@ class Life {
   /** The input that this life has appended. */
   readonly #fed: Fate[] = []
   #shown: Version
+  #releasedIndex: number
   #isCompacting = false
 
   constructor(start: Image, logs: Logs, store: StateStore, versions: Versions, random: Random, events: Set<Event>) {
@@ -88,6 +96,7 @@ class Life {
     this.#random = random
     this.#events = events
     this.#shown = start.floor
+    this.#releasedIndex = start.releasedIndex
   }
 
   async run(): Promise<void> {
@@ -215,7 +224,12 @@ class Life {
       await nextTurn()
       return this.#backUp()
     }
-    this.images.push({ disk: this.#start.disk.crashImage({ seed: 0 }), root, floor })
+    this.images.push({
+      disk: this.#start.disk.crashImage({ seed: 0 }),
+      root,
+      floor,
+      releasedIndex: this.#releasedIndex,
+    })
     this.#events.add('backup')
   }
 
@@ -226,7 +240,8 @@ class Life {
     for (const _ of upTo(5)) await nextTurn()
     this.#look()
     this.#crash()
-    await output.consumer('sink').checkpoint(output.committedIndex)
+    this.#releasedIndex = output.committedIndex
+    await output.consumer('sink').checkpoint(this.#releasedIndex)
   }
 
   #call(tx: StateTransaction, fate: Fate, call?: string): Version {
@@ -248,7 +263,12 @@ class Life {
   #crash(): void {
     const { disk, root } = this.#start
     // Seed 0 loses every unsynced write, and seed 1 none. The others tear them.
-    this.images.push({ disk: disk.crashImage({ seed: this.#random.below(4) }), root, floor: this.#shown })
+    this.images.push({
+      disk: disk.crashImage({ seed: this.#random.below(4) }),
+      root,
+      floor: this.#shown,
+      releasedIndex: this.#releasedIndex,
+    })
   }
 
   #check<Value>(check: () => Value): Value {
@@ -273,7 +293,7 @@ function ignoreFullLog(error: WalError): undefined {
 async function runHistory(seed: number, events: Set<Event>): Promise<void> {
   const random = new Random(seed)
   const versions = new Versions(random)
-  let start: Image = { disk: new SimulatedFileSystem(), root: '/live', floor: FIRST }
+  let start: Image = { disk: new SimulatedFileSystem(), root: '/live', floor: FIRST, releasedIndex: 0 }
   for (const _ of upTo(3)) {
     const logs = await openLogs(start, BOUNDED)
     const store = await openStateStore(logs.changelog, { output: logs.output })

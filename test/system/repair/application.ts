@@ -1,4 +1,5 @@
 // Runs a random application, and records what it stored and how far each reader got.
+import assert from 'node:assert/strict'
 import { cpSync, mkdirSync, rmSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
@@ -190,6 +191,12 @@ export class Application {
     this.readTo.search = follower.lastIndex
     await follower.close()
 
+    // The oracles expect only the entries from here on, so a log that has deleted too much must not pass.
+    const releasedIndex = this.setup.retention ? Math.min(this.readTo.view, this.readTo.mailer) : 0
+    assert.ok(
+      wal.firstIndex <= releasedIndex + 1,
+      `the log starts at ${wal.firstIndex}, but must keep entry ${releasedIndex + 1}`,
+    )
     this.firstIndex = wal.firstIndex
     if (!this.setup.crash) await wal.close()
     copy(this.path('log'), this.path('base'))
