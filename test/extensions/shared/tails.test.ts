@@ -49,6 +49,24 @@ describe.runIf(CAN_SHARE)('a tail with a key on a shared log', () => {
     await other.close()
     expect(await read).toMatchObject([{ key: 'a' }])
   })
+
+  it('does not see a key restart at version 1 before it sees the removal of the earlier versions', async () => {
+    const watch = vi.spyOn(nodeFileSystem as Required<FileSystem>, 'watch').mockReturnValue(() => undefined)
+    onTestFinished(() => watch.mockRestore())
+    const { share } = sharedFixture()
+    const owned = deferred<Wal<unknown>>()
+    await share({ onOwner: wal => owned.resolve(wal) })
+    const [owner, other] = [await owned.promise, await share()]
+    await other.get(await other.append('old', { key: 'a' }))
+    const { log } = internalsOf(other)!
+    const ranges: number[][] = []
+    log.events.on('commit', () => ranges.push([log.firstIndex, log.lastIndex]))
+
+    await owner.truncateBefore(2)
+    await owner.append('new', { key: 'a' })
+    expect(await other.tail({ key: 'a', to: 2 }).toArray()).toMatchObject([{ index: 2, version: 1 }])
+    expect(ranges).toEqual([[2, 2]])
+  })
 })
 
 describe.runIf(CAN_SHARE)('a tail from the end of a shared log', () => {

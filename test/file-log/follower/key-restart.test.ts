@@ -1,0 +1,87 @@
+import { describe, expect, it } from 'vitest'
+import { internalsOf } from '../../../src/core/internals.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import type { FileLog } from '../../../src/file-log/file-log.js'
+import { follow } from '../../../src/file-log/follow.js'
+import type { FileSystem } from '../../../src/file-system/types.js'
+import { text, type WalReader } from '../../../src/index.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'
+import { turns } from '../../helpers/waiting.js'
+
+const track = closeAfterEach(() => undefined) // One test kills its writer.
+
+/** A key with entries 1 and 2, and a follower that has seen them. `disk` lets a test intercept the follower's calls. */
+async function followKey() {
+  const fs = new SimulatedFileSystem()
+  const wal = track(await openLog(fs))
+  const writer = internalsOf(wal)!.log as FileLog<string, string>
+  for (const data of ['first', 'second']) await wal.append(data, { key: 'k' })
+  await wal.append('without a key')
+  await writer.flushWatermark()
+
+  const disk = { fs, before: async (_call: string) => {} }
+  const fileSystem = new Proxy({} as FileSystem, {
+    get(_, name) {
+      if (name !== 'open' && name !== 'isLocked') return Reflect.get(disk.fs, name)?.bind?.(disk.fs)
+      return (...args: unknown[]) => disk.before(name).then(() => Reflect.apply(disk.fs[name], disk.fs, args))
+    },
+  })
+  const { wal: follower, log } = await follow(directory, { fileSystem, encoding: text() }, new ManualClock())
+
+  async function restartKey(): Promise<void> {
+    await wal.truncateBefore(3)
+    await wal.append('version 1 again', { key: 'k' })
+    await writer.flushWatermark()
+  }
+  return { wal, follower: track(follower), log, disk, restartKey }
+}
+
+async function expectNoSkip(follower: WalReader<unknown>): Promise<void> {
+  const { firstIndex: from, lastIndex } = follower
+  const expected = [1, 2, 4].filter(index => index >= from && index <= lastIndex)
+  for (const reverse of [false, true]) {
+    const entries = await follower.replay({ key: 'k', from, reverse }).toArray()
+    expect(entries.map(({ index }) => index)).toEqual(reverse ? expected.toReversed() : expected)
+  }
+}
+
+describe('a follower skips no entry of a key that restarts at version 1', () => {
+  it.each([
+    { during: 'a poll', file: 1 },
+    { during: 'a poll', file: 2 },
+    { during: 'a reload', file: 3 },
+    { during: 'a reload', file: 4 },
+    { during: 'a reload', file: 5 },
+  ])('during $during, before it opens file $file', async ({ during, file }) => {
+    const { wal, follower, log, disk, restartKey } = await followKey()
+    if (during === 'a reload') await wal.rotate()
+    let opened = 0
+    disk.before = async () => {
+      if (++opened === file) await turns().then(restartKey)
+    }
+
+    await log.refresh()
+    expect(wal.lastIndex).toBe(4)
+    await expectNoSkip(follower)
+    await log.refresh()
+    expect([follower.firstIndex, follower.lastIndex]).toEqual([3, 4])
+  })
+
+  it('just before the writer is killed', async () => {
+    const { follower, log, disk, restartKey } = await followKey()
+    disk.before = async call => {
+      if (call !== 'isLocked') return
+      disk.before = async () => {}
+      const watermark = disk.fs.contents(`${directory}/watermark`)
+      await restartKey()
+      disk.fs = disk.fs.kill({ seed: 1 })
+      disk.fs.place(`${directory}/watermark`, watermark)
+    }
+
+    await log.settle()
+    await expectNoSkip(follower)
+    await log.settle()
+    expect([follower.firstIndex, follower.lastIndex]).toEqual([3, 4])
+  })
+})
