@@ -66,7 +66,15 @@ async function logsInside(fs: FileSystem, directory: string): Promise<string[]> 
 export async function readManifest(fs: FileSystem, directory: string): Promise<Manifest> {
   assertLittleEndian()
   const path = `${directory}/${MANIFEST_NAME}`
-  const found = await TwoSlotFile.read(fs, path, MANIFEST_MAGIC)
+  return requireManifest(path, await TwoSlotFile.read(fs, path, MANIFEST_MAGIC))
+}
+
+export function readManifestSync(fs: FileSystem, directory: string): Manifest {
+  const path = `${directory}/${MANIFEST_NAME}`
+  return requireManifest(path, TwoSlotFile.readSync(fs, path, MANIFEST_MAGIC))
+}
+
+function requireManifest(path: string, found: SlotContent): Manifest {
   if (found.kind === 'missing') throw corruptManifestError(path, 'is missing')
   return interpretManifest(path, found)
 }

@@ -21,9 +21,17 @@ async function followKey() {
   await writer.flushWatermark()
 
   const disk = { fs, before: async (_call: string) => {} }
+  const open: FileSystem['open'] = async (...args) => {
+    await disk.before('open')
+    const file = await disk.fs.open(...args)
+    const read = file.read.bind(file)
+    file.read = (...range) => read(...range).finally(() => disk.before('the result of read'))
+    return file
+  }
   const fileSystem = new Proxy({} as FileSystem, {
     get(_, name) {
-      if (name !== 'open' && name !== 'isLocked') return Reflect.get(disk.fs, name)?.bind?.(disk.fs)
+      if (name === 'open') return open
+      if (name !== 'isLocked') return Reflect.get(disk.fs, name)?.bind?.(disk.fs)
       return (...args: unknown[]) => disk.before(name).then(() => Reflect.apply(disk.fs[name], disk.fs, args))
     },
   })
@@ -34,7 +42,7 @@ async function followKey() {
     await wal.append('version 1 again', { key: 'k' })
     await writer.flushWatermark()
   }
-  return { wal, follower: track(follower), log, disk, restartKey }
+  return { wal, writer, follower: track(follower), log, disk, restartKey }
 }
 
 async function expectNoSkip(follower: WalReader<unknown>): Promise<void> {
@@ -48,17 +56,17 @@ async function expectNoSkip(follower: WalReader<unknown>): Promise<void> {
 
 describe('a follower skips no entry of a key that restarts at version 1', () => {
   it.each([
-    { during: 'a poll', file: 1 },
-    { during: 'a poll', file: 2 },
-    { during: 'a reload', file: 3 },
-    { during: 'a reload', file: 4 },
-    { during: 'a reload', file: 5 },
-  ])('during $during, before it opens file $file', async ({ during, file }) => {
+    { during: 'a poll', step: 1 },
+    { during: 'a poll', step: 2 },
+    { during: 'a poll', step: 3 },
+    { during: 'a reload', step: 5 },
+    { during: 'a reload', step: 6 },
+  ])('during $during, at I/O step $step', async ({ during, step }) => {
     const { wal, follower, log, disk, restartKey } = await followKey()
     if (during === 'a reload') await wal.rotate()
-    let opened = 0
+    let steps = 0
     disk.before = async () => {
-      if (++opened === file) await turns().then(restartKey)
+      if (++steps === step) await turns().then(restartKey)
     }
 
     await log.refresh()
@@ -84,4 +92,17 @@ describe('a follower skips no entry of a key that restarts at version 1', () => 
     await log.settle()
     expect([follower.firstIndex, follower.lastIndex]).toEqual([3, 4])
   })
+})
+
+it('a slow follower does not see an empty log while the writer always keeps its newest entry', async () => {
+  const { wal, writer, follower, log, disk } = await followKey()
+  disk.before = async () => {
+    await wal.truncateBefore(await wal.append('newest', { key: 'k' }))
+    await writer.flushWatermark()
+  }
+  await log.refresh()
+  disk.before = async () => {}
+
+  expect(await follower.replay().toArray()).toMatchObject([{ data: 'newest' }])
+  expect(await follower.version('k')).toBeGreaterThan(2)
 })
