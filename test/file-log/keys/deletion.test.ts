@@ -126,6 +126,20 @@ it('a deletion does not apply to the versions after a restart of the key, in a l
   expect([await versionsOf(wal), await deletedIndexes(wal)]).toEqual([[3], [1, 2, 3, 4, 5]])
 })
 
+it.each([false, true])('a key is read from its last restart in the range (rotated: %s)', async rotates => {
+  await using wal = await openLog(new SimulatedFileSystem())
+  const log = internalsOf(wal)!.log as FileLog<string, string>
+  for (const version of [1, 2, 3, 1, 2]) {
+    const entry = { data: 'x', key: 'a', version }
+    await log.appendBatch([entry], { verbatim: true })
+    if (rotates) await wal.rotate()
+  }
+  expect(await versionsOf(wal, { from: 2 })).toEqual([1, 2])
+  expect(await versionsOf(wal, { from: 2, reverse: true })).toEqual([2, 1])
+  expect(await versionsOf(wal, { to: 3 })).toEqual([1, 2, 3])
+  expect(await wal.replay({ keyPrefix: 'a' }).toArray()).toHaveLength(5)
+})
+
 it('firstLiveIndex() makes the deletions durable', async () => {
   await using wal = await openLog(new SimulatedFileSystem(), { sync: 'never' })
   await wal.deleteKey('a', 'erased')
