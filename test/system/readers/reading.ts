@@ -7,6 +7,7 @@
  * The expected entries come from the test's own history. The log supplies only the timing that no model can predict: how
  * far it had committed at the call, and how far it had deleted at a delivery. Callers check both against their models.
  */
+import { internalsOf } from '../../../src/core/internals.js'
 import type { ReadableWal, WalError, WalReader } from '../../../src/index.js'
 import type { Random } from '../simulation/random.js'
 import { consumerIn, type Delivered, type Request, viewIn, WAY_NAMES, WAYS, type WayName } from './ways.js'
@@ -78,6 +79,21 @@ function wayOf(way: ReadPlan['way']) {
   return 'viewIn' in way ? viewIn(way.viewIn) : consumerIn(way.consumerIn)
 }
 
+const firstIndexesByLog = new WeakMap<object, number[]>()
+
+/** The result lists the first indexes that the log has had since this call. All reads of a log share two listeners. */
+function watchFirstIndex(log: ReadableWal<unknown>): () => number[] {
+  const indexes = firstIndexesByLog.get(log) ?? []
+  if (!firstIndexesByLog.has(log)) {
+    firstIndexesByLog.set(log, indexes)
+    const { events } = internalsOf(log)!.log
+    events.on('truncate', ({ firstIndex }) => indexes.push(firstIndex))
+    events.on('remove', ({ segment, reason }) => reason === 'retention' && indexes.push(segment.lastIndex + 1))
+  }
+  const { length } = indexes
+  return () => indexes.slice(length)
+}
+
 /** Starts a read, and records what it delivers. */
 export class Reading<T> {
   /** Never rejects. */
@@ -95,6 +111,7 @@ export class Reading<T> {
   /** In log order, also for a reverse read. */
   readonly #delivered: { index: number; serial: number | undefined }[] = []
   readonly #firstAtCall: number
+  readonly #firstIndexesSinceCall: () => number[]
   readonly #endAtCall: number
   /** The highest end that the read may have taken for the one at its call. */
   #latestEnd: number
@@ -108,6 +125,7 @@ export class Reading<T> {
     this.#request = plan.request
     this.#history = history
     this.#firstAtCall = bounds.firstIndex
+    this.#firstIndexesSinceCall = watchFirstIndex(log)
     this.#endAtCall = bounds.committedIndex
     this.#latestEnd = plan.isCallDeferred ? Infinity : this.#endAtCall
     this.ended = this.#read(pace)
@@ -248,8 +266,13 @@ export class Reading<T> {
     // A tail with `to` is no replay: the rule lets it pass a range that the log had at the call.
     if (this.#request.live || this.#state !== 'complete' || this.#delivered.length > 0) return false
     const start = this.#startIndex(entries, this.#firstAtCall)
-    const hadEntries = entries.some(entry => entry.index >= start && this.#selects(entry) && !this.#mayOmit(entry))
-    return hadEntries && this.#firstAtEnd! > this.#latestEnd + 1
+    const lastMatch = entries.findLast(entry => entry.index >= start && this.#selects(entry) && !this.#mayOmit(entry))
+    if (lastMatch === undefined || this.#firstAtEnd! <= this.#latestEnd + 1) return false
+    // A scan may have started after its last match was deleted, and have read the rest before that was deleted too.
+    const { keyPrefix, to = Infinity } = this.#request
+    const leavesRest = (firstIndex: number) =>
+      firstIndex > lastMatch.index && firstIndex <= Math.min(to, this.#latestEnd)
+    return keyPrefix === undefined || !this.#firstIndexesSinceCall().some(leavesRest)
   }
 
   #hasFailedNeedlessly(entries: Appended[]): boolean {
