@@ -14,7 +14,7 @@ const track = closeAfterEach(() => undefined) // One test kills its writer.
 /** A key with entries 1 and 2, and a follower that has seen them. `disk` lets a test intercept the follower's calls. */
 async function followKey() {
   const fs = new SimulatedFileSystem()
-  const wal = track(await openLog(fs))
+  const wal = track(await openLog(fs, { clock: new ManualClock() }))
   const writer = internalsOf(wal)!.log as FileLog<string, string>
   for (const data of ['first', 'second']) await wal.append(data, { key: 'k' })
   await wal.append('without a key')
@@ -31,7 +31,7 @@ async function followKey() {
   const fileSystem = new Proxy({} as FileSystem, {
     get(_, name) {
       if (name === 'open') return open
-      if (name !== 'isLocked') return Reflect.get(disk.fs, name)?.bind?.(disk.fs)
+      if (name !== 'isLocked' && name !== 'list') return Reflect.get(disk.fs, name)?.bind?.(disk.fs)
       return (...args: unknown[]) => disk.before(name).then(() => Reflect.apply(disk.fs[name], disk.fs, args))
     },
   })
@@ -42,7 +42,7 @@ async function followKey() {
     await wal.append('version 1 again', { key: 'k' })
     await writer.flushWatermark()
   }
-  return { wal, writer, follower: track(follower), log, disk, restartKey }
+  return { wal, follower: track(follower), log, disk, restartKey }
 }
 
 async function expectNoSkip(follower: WalReader<unknown>): Promise<void> {
@@ -76,6 +76,21 @@ describe('a follower skips no entry of a key that restarts at version 1', () => 
     expect([follower.firstIndex, follower.lastIndex]).toEqual([3, 4])
   })
 
+  it('in a segment that is sealed before the directory is listed', async () => {
+    const { wal, follower, log, disk, restartKey } = await followKey()
+    // The follower predicts the files after a single rotation.
+    for (let i = 0; i < 2; i++) await wal.append('without a key').then(() => wal.rotate())
+    disk.before = async call => {
+      if (call !== 'list') return
+      disk.before = async () => {}
+      await restartKey()
+      await wal.rotate()
+    }
+
+    await log.refresh()
+    expect([follower.firstIndex, follower.lastIndex]).toEqual([3, 6])
+  })
+
   it('just before the writer is killed', async () => {
     const { follower, log, disk, restartKey } = await followKey()
     disk.before = async call => {
@@ -94,15 +109,26 @@ describe('a follower skips no entry of a key that restarts at version 1', () => 
   })
 })
 
-it('a slow follower does not see an empty log while the writer always keeps its newest entry', async () => {
-  const { wal, writer, follower, log, disk } = await followKey()
-  disk.before = async () => {
-    await wal.truncateBefore(await wal.append('newest', { key: 'k' }))
-    await writer.flushWatermark()
-  }
-  await log.refresh()
-  disk.before = async () => {}
+describe('a follower sees a snapshot no later than the deletion of what it replaces', () => {
+  it.each([false, true])('if the writer does that during each of its reads (rotates: %s)', async rotates => {
+    const { wal, follower, log, disk } = await followKey()
+    disk.before = async () => {
+      if (rotates) await wal.rotate()
+      await wal.truncateBefore(await wal.append('snapshot', { key: 'k' }))
+    }
+    await log.refresh()
+    disk.before = async () => {}
+    expect(follower.lastIndex).toBe(follower.firstIndex)
 
-  expect(await follower.replay().toArray()).toMatchObject([{ data: 'newest' }])
-  expect(await follower.version('k')).toBeGreaterThan(2)
+    await log.refresh()
+    expect(await follower.replay().toArray()).toMatchObject([{ data: 'snapshot' }])
+    expect(await follower.version('k')).toBeGreaterThan(2)
+  })
+
+  it('if the next write of the watermark is not due yet', async () => {
+    const { wal, follower, log } = await followKey()
+    await wal.truncateBefore(await wal.append('snapshot', { key: 'k' }))
+    await log.refresh()
+    expect(await follower.replay().toArray()).toMatchObject([{ data: 'snapshot' }])
+  })
 })
