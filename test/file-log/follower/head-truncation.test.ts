@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { internalsOf } from '../../../src/core/internals.js'
-import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { SimulatedFileSystem, type SimulatedOperation } from '../../../src/extensions/testing/index.js'
 import type { FileLog } from '../../../src/file-log/file-log.js'
 import { follow } from '../../../src/file-log/follow.js'
 import type { FileSystem } from '../../../src/file-system/types.js'
@@ -130,5 +130,44 @@ describe('a follower sees a snapshot no later than the deletion of what it repla
     await wal.truncateBefore(await wal.append('snapshot', { key: 'k' }))
     await log.refresh()
     expect(await follower.replay().toArray()).toMatchObject([{ data: 'snapshot' }])
+  })
+
+  const writesWatermark = ({ kind, path }: SimulatedOperation) => kind === 'write' && path.endsWith('/watermark')
+
+  it.each(['EIO', 'ENOSPC'] as const)('if a write of the watermark fails with %s', async error => {
+    const { wal, follower, log, disk } = await followKey()
+    disk.fs.failNth(1, { error, filter: writesWatermark })
+    await wal.truncateBefore(await wal.append('snapshot', { key: 'k' }))
+    await log.refresh()
+    expect(await follower.replay().toArray()).toMatchObject([{ data: 'snapshot' }])
+  })
+
+  it('if the watermark needs the reserve, as on a full copy-on-write file system', async () => {
+    const fs = new SimulatedFileSystem()
+    const wal = track(await openLog(fs, { clock: new ManualClock(), reserveBytes: 65_536 }))
+    const { wal: follower, log } = await follow(directory, { fileSystem: fs, encoding: text() }, new ManualClock())
+    track(follower)
+    await wal.append('first')
+
+    let isFull = true
+    const filter = (operation: SimulatedOperation) => {
+      if (operation.kind === 'unlink') isFull = false
+      return isFull && writesWatermark(operation)
+    }
+    fs.failNth(1, { error: 'ENOSPC', filter, sticky: true })
+    await wal.truncateBefore(await wal.append('snapshot'))
+    await log.refresh()
+    expect(await follower.replay().toArray()).toMatchObject([{ data: 'snapshot' }])
+  })
+
+  it.each([
+    { error: 'ENOSPC', code: 'WAL_NO_SPACE', status: 'open' },
+    { error: 'EIO', code: 'WAL_FAILED', status: 'failed' },
+  ] as const)('because nothing is deleted while $error persists', async ({ error, code, status }) => {
+    const { wal, follower, log, disk } = await followKey()
+    disk.fs.failNth(1, { error, filter: writesWatermark, sticky: true })
+    await expect(wal.truncateBefore(await wal.append('snapshot'))).rejects.toMatchObject({ code })
+    await log.refresh()
+    expect([follower.firstIndex, wal.status]).toEqual([1, status])
   })
 })
