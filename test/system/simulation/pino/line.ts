@@ -12,6 +12,8 @@ export class Line implements Item {
   readonly text: string
   /** When it was first seen on disk. Its timestamp is no later. */
   storedAt = Infinity
+  /** When its write returned, which it also does if the line waits in memory. Its timestamp is no later either. */
+  writtenAt = Infinity
   /** Whether the sink has it, which the sender may not have learned. */
   hasArrived = false
   acceptances = 0

@@ -70,6 +70,7 @@ export class Oracles {
     if (tookMs >= 9 * SECOND) this.#run.alarm('liveness:pino-gives-up-on-a-write')
     const { maxBytes = 256 << 20 } = this.#options
     const { writer } = lines[0]!
+    for (const line of lines) line.writtenAt = clock.now
     this.#directory.scan()
 
     const earlier = this.#lines.findLast(line => line.writer === writer && line.id < lines[0]!.id)
@@ -127,7 +128,8 @@ export class Oracles {
 
     for (const line of lines) {
       const { id } = line
-      if (since(line.storedAt) > maxAgeMs + SECOND) this.#run.alarm('safety:expired-line-sent', `line ${id}`)
+      const ageMs = since(Math.min(line.writtenAt, line.storedAt))
+      if (ageMs > maxAgeMs + SECOND) this.#run.alarm('safety:expired-line-sent', `line ${id}`)
       if (!line.isAnswered && line.overtakenAt < Infinity && !this.#hadDiskTrouble)
         this.#run.alarm('safety:out-of-order', `line ${id}`)
 
