@@ -143,6 +143,25 @@ describe('retention.refreshMs', () => {
     await expectRestorable()
   })
 
+  it('ends a refresh even if each attempt at a corrupt segment outlasts the delay before the next', async () => {
+    const { fixture, wal, shipper } = await shippedLog({}, options)
+    await fill(wal, 1, 20_000)
+    const { path } = (await wal.rotate())!
+    await shipper.close()
+    const file = await fixture.fs.open(path, 'write')
+    await writeFully(file, Buffer.from('!'), 10_000).finally(() => file.close())
+    fixture.clock.advance(DAY_MS)
+
+    let failures = 0
+    // Time stops after a while, so that a refresh without an end fails the test instead of hanging it.
+    const error = () => void (++failures < 20 && fixture.clock.advance(2))
+    const logger = { debug() {}, info() {}, warn() {}, error }
+    const next = await fixture.ship(wal, { retention: { refreshMs: 1 }, logger })
+    await next.close()
+    // One refresh begins at the start, and one at the flush of close().
+    expect(failures).toBe(2)
+  })
+
   it('keeps deleted entries restorable by index if their segment was truncated', async () => {
     const { fixture, wal, shipper } = await shippedLog({}, options)
     for (let i = 0; i < 3; i++) await fill(wal, 1)
