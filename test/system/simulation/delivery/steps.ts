@@ -215,15 +215,19 @@ export function stepsOf(service: Service): Steps {
         const logger = { debug() {}, info() {}, warn() {}, error() {} }
         const options = { fileSystem: disk.fileSystem, logger, reserveBytes: 0, segmentMaxBytes: 16_384 }
         service.fullReads += 2
+        let committedAtStart = 0
         const copy = async () => {
           const destination = await openWal(target, { encoding: json<Payload>(), ...options })
+          committedAtStart = service.wal.committedIndex
           return copyWal(service.wal, destination).finally(() => destination.close())
         }
         const result = await service.attempt('copy', copy, ['WAL_UNSUPPORTED', 'WAL_TRUNCATED', 'WAL_NO_SPACE'])
         await service.stop()
 
+        // Appends can still have been queued. The guide says to stop the writers first, so such a copy is not used.
+        const hasGrown = service.survivingIndex > committedAtStart
         // A consumer with an invalid checkpoint is not copied, so the operator keeps the original until it has recovered.
-        if (result?.value.lostConsumers.length === 0) {
+        if (result?.value.lostConsumers.length === 0 && !hasGrown) {
           service.directory = target
           service.cutAt = clock.now
           // A copy erases what deletions hide, so a seek() does not bring that back.
