@@ -6,6 +6,7 @@ import { connect, createServer } from 'node:net'
 import { dirname, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
+import { freePort } from './free-port.mjs'
 
 const ROUND_TRIP_MS = 1
 const TOOLS = fileURLToPath(new URL('../../build/tools', import.meta.url))
@@ -15,15 +16,9 @@ const POSTGRES_BIN = join(TOOLS, 'conda/postgres/bin')
 export const lacksServers = () =>
   !(existsSync(NATS_SERVER) && existsSync(POSTGRES_BIN)) && 'run scripts/install-test-tools.sh to install the servers'
 
-async function listen(server) {
-  await once(server.listen(0, '127.0.0.1'), 'listening')
-  return server.address().port
-}
-
 /** Returns a free port for a server, and the port of a proxy that delays what is sent to it. */
 async function delayedPort() {
-  const probe = createServer()
-  const port = await listen(probe)
+  const port = await freePort()
   const proxy = createServer({ noDelay: true }, near => {
     const far = connect({ port, host: '127.0.0.1', noDelay: true })
     near.on('data', data => setTimeout(() => far.write(data), ROUND_TRIP_MS))
@@ -33,9 +28,8 @@ async function delayedPort() {
       far.on(event, () => near.destroy())
     }
   })
-  const delayed = await listen(proxy.unref())
-  await once(probe.close(), 'close')
-  return { port, delayed }
+  await once(proxy.unref().listen(0, '127.0.0.1'), 'listening')
+  return { port, delayed: proxy.address().port }
 }
 
 /** The server ends after the last round, or with this process if a round fails. */

@@ -5,10 +5,11 @@ import { spawn } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
 import * as fs from 'node:fs'
-import { connect, createServer } from 'node:net'
+import { connect } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { random, START_TIME, times } from '../lib/data.mjs'
+import { freePort } from '../lib/free-port.mjs'
 
 const STEADY_PER_SECOND = 1000
 const CLIENTS = 50
@@ -185,14 +186,6 @@ async function orderWithoutPause(clients, count) {
     while (sent++ < count) await clients.send()
   }
   await Promise.all(times(CLIENTS, runClient))
-}
-
-async function freePort() {
-  const server = createServer().listen(0, '127.0.0.1')
-  await once(server, 'listening')
-  const { port } = server.address()
-  await once(server.close(), 'close')
-  return port
 }
 
 const intake = (order, requests) => async (context, name) => {

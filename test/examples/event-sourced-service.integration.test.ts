@@ -2,7 +2,6 @@ import { execFile } from 'node:child_process'
 import { once } from 'node:events'
 import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { type IncomingMessage, type RequestOptions, request } from 'node:http'
-import { type AddressInfo, createServer } from 'node:net'
 import { delimiter, dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { json } from 'node:stream/consumers'
@@ -11,6 +10,7 @@ import { promisify } from 'node:util'
 import { gunzipSync } from 'node:zlib'
 import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { sample } from '../docs/programs.js'
+import { freePort } from '../extensions/jetstream/server.js'
 import { isGzipFile } from '../helpers/compressed.js'
 import { requireTools } from '../helpers/machine.js'
 import { withoutChanceWarnings } from '../helpers/printed.js'
@@ -52,14 +52,6 @@ function onFastify(program: string): string {
   const lines = /^const app = Fastify.*?(?=```)/ms.exec(guide)![0].replace('await app.ready', `${routes}\n$&`)
   const server = /^( +)const server = createServer\(.*?^\1}\);$/ms.exec(program)![0]
   return `import Fastify from 'fastify'\n${view.match(IMPORT)!.join('\n')}\n${program.replace(server, lines).replace('function listen', 'async $&')}`
-}
-
-async function freePort(): Promise<number> {
-  const server = createServer()
-  await once(server.listen(0, '127.0.0.1'), 'listening')
-  const { port } = server.address() as AddressInfo
-  await once(server.close(), 'close')
-  return port
 }
 
 /** Runs the example under a private pm2 daemon, which is stopped when the test ends. */

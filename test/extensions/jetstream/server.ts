@@ -86,8 +86,9 @@ export async function killProcess(child: ChildProcess | undefined): Promise<void
 }
 
 /** Below the ephemeral ports, which an outgoing connection could take before the server binds, or while it is down. */
-const FIRST_PORT = 10_000
 const END_PORT = 30_000
+/** Above 10080, the highest port that fetch() refuses. */
+const FIRST_PORT = 10_100
 
 /**
  * Returns a TCP port that no other call gets, in any process, for as long as this process lives.

@@ -1,11 +1,11 @@
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { rmSync } from 'node:fs'
-import { type AddressInfo, createServer } from 'node:net'
 import { CreateBucketCommand, HeadBucketCommand, S3Client } from '@aws-sdk/client-s3'
 import { vi } from 'vitest'
 import { requireTools } from '../../helpers/machine.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
+import { freePort } from '../jetstream/server.js'
 
 export const bucket = 'backups'
 export const credentials = { accessKeyId: 'test-access', secretAccessKey: 'test-secret' }
@@ -61,12 +61,4 @@ export class S3Server {
     await this.kill()
     if (this.#directory !== undefined) rmSync(this.#directory, { recursive: true })
   }
-}
-
-async function freePort(): Promise<number> {
-  const server = createServer().listen(0, '127.0.0.1')
-  await once(server, 'listening')
-  const { port } = server.address() as AddressInfo
-  await once(server.close(), 'close')
-  return port
 }
