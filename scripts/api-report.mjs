@@ -16,7 +16,8 @@ function describe(file) {
   return [`// ${file}`, ...text.split('\n').filter(line => line.trim() !== ''), ''].join('\n')
 }
 
-const report = readdirSync('dist/types').sort().map(describe).join('\n')
+const files = readdirSync('dist/types').filter(file => file.endsWith('.d.ts'))
+const report = files.sort().map(describe).join('\n')
 writeFileSync(process.argv.includes('--update') ? COMMITTED : CURRENT, report)
 if (readFileSync(COMMITTED, 'utf8') !== report) {
   spawnSync('git', ['--no-pager', 'diff', '--no-index', COMMITTED, CURRENT], { stdio: 'inherit' })

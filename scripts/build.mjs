@@ -1,6 +1,6 @@
 // Builds dist/: the inspector page (Vite), the bundles (rolldown) and the declarations (tsc, then rolldown).
 import { execFileSync } from 'node:child_process'
-import { cpSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { build } from 'rolldown'
 import bundles, { declarations } from '../rolldown.config.mjs'
 import { inspectorPage } from './inspector-page.mjs'
@@ -15,6 +15,10 @@ execFileSync(process.execPath, ['node_modules/typescript/bin/tsc', '-p', 'tsconf
   timeout: 600_000,
 })
 await build(declarations)
-// TypeScript takes the module format of a declaration file from the nearest package.json.
-cpSync('dist/types', 'dist/types-cjs', { recursive: true })
-writeFileSync('dist/types-cjs/package.json', '{ "type": "commonjs" }\n')
+// The declarations count as CommonJS, which both formats can import. Each entry point gets a facade for `import`.
+writeFileSync('dist/types/package.json', '{ "type": "commonjs" }\n')
+for (const name of Object.keys(declarations.input)) {
+  const text = readFileSync(`dist/types/${name}.d.ts`, 'utf8')
+  // `export *` leaves out a default export.
+  writeFileSync(`dist/types/${name}.d.mts`, / as default\b/.test(text) ? text : `export * from './${name}.js'\n`)
+}
