@@ -12,13 +12,13 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 150
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v6
         with:
           node-version: 26
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
           go-version: stable
       - uses: mamba-org/setup-micromamba@v2
@@ -26,7 +26,7 @@ jobs:
       - run: sudo env "PATH=$PATH" bash scripts/install-test-tools.sh --soak
       - run: sudo env "PATH=$PATH" npm run soak -- all --minutes 90
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: soak-logs
           path: build/soak
