@@ -39,7 +39,7 @@ type AnyOptions = ShareOptions<unknown, never> & { encoding?: Encoding<never, un
  * await wal.close()
  * ```
  */
-export function shareWal<In, Out, Functions extends ServedFunctions<Functions> = Record<never, never>>(
+export function shareWal<Out, In = Out, Functions extends ServedFunctions<Functions> = Record<never, never>>(
   directory: string,
   options: ShareOptions<NoInfer<Out>, NoInfer<In>, Functions> & { encoding: Encoding<In, Out> },
 ): Promise<SharedWal<Out, In, Functions>>

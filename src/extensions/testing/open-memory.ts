@@ -51,7 +51,7 @@ export interface MemoryWal<Out, In = Out> extends Wal<Out, In> {
  * const wal = await openMemoryWal({ encoding: json() })
  * await wal.append({ item: 'tea' })
  */
-export function openMemoryWal<In, Out>(
+export function openMemoryWal<Out, In = Out>(
   options: MemoryWalOptions & { encoding: Encoding<In, Out> },
 ): Promise<MemoryWal<Out, In>>
 export function openMemoryWal(
