@@ -17,6 +17,7 @@ import {
   type Extent,
   HEADER_BYTES,
   isClaim,
+  isRestorable,
   ObjectCodec,
   type ObjectHeader,
   type ObjectMetadata,
@@ -369,18 +370,27 @@ export class Archive {
     return undefined
   }
 
+  /** The point that the owner in this header continues. One that is not restorable counts only if it is its own. */
+  ownersPoint({ last, generation }: { last: number; generation: number }): Promise<RestorePoint | undefined> {
+    return this.findPoint(last, 'backward', point => isRestorable(point) || point.generation === generation)
+  }
+
   /**
-   * The newest readable restore point. Passing the same `lastSequence` on every retry keeps a slow reader from chasing
+   * The newest restorable point. Passing the same `lastSequence` on every retry keeps a slow reader from chasing
    * a busy shipper. It is ignored once its point has been pruned.
    */
-  async newestPoint(lastSequence = this.lastSequence): Promise<RestorePoint> {
-    let point = await this.findPoint(lastSequence, 'backward')
+  async newestPoint(lastSequence = this.lastSequence, isSalvage = false): Promise<RestorePoint> {
+    const matches = (point: RestorePoint) => isSalvage || isRestorable(point)
+    let point = await this.findPoint(lastSequence, 'backward', matches)
     if (point === undefined || point.base < this.firstSequence)
-      point = await this.findPoint(this.lastSequence, 'backward')
+      point = await this.findPoint(this.lastSequence, 'backward', matches)
     if (point !== undefined) return point
     const hole = this.holes().at(-1)
     if (hole !== undefined) throw this.corruptionError(hole)
-    throw new WalError('WAL_NOT_FOUND', `No log has been shipped to ${this.name}. Check the archive location.`)
+    const message = this.objects.every(isClaim)
+      ? `No log has been shipped to ${this.name}. Check the archive location.`
+      : `The first upload to ${this.name} is unfinished. If the log is lost, 'salvage' may restore a part of it.`
+    throw new WalError('WAL_NOT_FOUND', message)
   }
 
   /** The last complete restore point at or before `time`. */

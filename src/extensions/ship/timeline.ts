@@ -13,6 +13,7 @@ interface Sample {
   firstIndex: number
   lastIndex: number
   epoch: Epoch
+  erasures: number
 }
 
 /**
@@ -57,10 +58,10 @@ export class Timeline {
     return time
   }
 
-  record(firstIndex: number, lastIndex: number, epoch: Epoch): void {
+  record(firstIndex: number, lastIndex: number, epoch: Epoch, erasures = 0): void {
     // A sample would get the time of the previous point, and hide that point from a restore.
     if (this.futureTime !== undefined) return
-    const sample = { time: this.#now(), firstIndex, lastIndex, epoch }
+    const sample = { time: this.#now(), firstIndex, lastIndex, epoch, erasures }
     if (this.#isAfterPoint(sample)) this.#add(sample)
     while (this.#samples.length > MAX_SAMPLES) {
       this.#resolutionMs *= 2
@@ -75,10 +76,14 @@ export class Timeline {
     this.#samples.push(sample)
   }
 
-  /** Adds the samples that can be restored from the point's segments, which start at `lowestIndex`. */
-  annotate(point: RestorePoint, lowestIndex: number): RestorePoint {
+  /**
+   * Adds the samples that can be restored from the point's segments, which start at `lowestIndex`. From `stubs.index` on,
+   * they may lack entries that the log had before its erasure number `stubs.erasures`.
+   */
+  annotate(point: RestorePoint, lowestIndex: number, stubs: { index: number; erasures: number }): RestorePoint {
     const samples: CommitSample[] = []
-    for (const { time, firstIndex, lastIndex, epoch } of this.#samples) {
+    for (const { time, firstIndex, lastIndex, epoch, erasures } of this.#samples) {
+      if (lastIndex >= stubs.index && erasures < stubs.erasures) continue
       if (time > point.time || !point.epochs.some(({ id }) => id === epoch.id)) continue
       const hasStart = firstIndex >= lowestIndex && firstIndex <= Math.min(point.firstIndex, lastIndex)
       const hasEnd = lastIndex <= Math.min(point.end.lastIndex, survivingIndex(epoch, point.epochs))
