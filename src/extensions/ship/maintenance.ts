@@ -32,7 +32,7 @@ export class Maintenance {
   /** See `Archive.oldestCopyTime()`. Advances only after a prune has deleted everything that it selected. */
   oldestCopyAt: number | undefined
   /** Why a run has failed since the last complete prune. */
-  failure: WalError | undefined
+  #failure: string | undefined
   readonly #config: MaintenanceConfig
   readonly #uploaded: ObjectRef[] = []
   /** Wall clock minus monotonic clock at startup and at each prune, back to the start of the retention window. */
@@ -60,7 +60,7 @@ export class Maintenance {
       futureTime === undefined
         ? undefined
         : `The archive ${archive.name} has states recorded in the future (${iso(futureTime)}), so restores by time can fail and pruning is delayed. Check this host's clock. If it is right, wait for that time or ship to a new archive.`
-    return [this.#loss, this.failure?.message, future].filter(problem => problem !== undefined)
+    return [this.#loss, this.#failure, future].filter(problem => problem !== undefined)
   }
 
   uploaded(object: ObjectRef): void {
@@ -133,7 +133,7 @@ export class Maintenance {
       await this.findLosses()
     }
 
-    this.failure = undefined
+    this.#failure = undefined
     this.#isCompactionPaused = false
   }
 
@@ -191,7 +191,6 @@ export class Maintenance {
     if (denied) onRetained({ object: error.sequence, error: error.cause })
     // Write-only credentials are a valid setup as long as no retention is configured.
     if (denied && maxAgeMs === undefined) return
-    const message = `Cannot prune or compact the archive ${archive.name}: ${reasonOf(error)}`
-    this.failure = new WalError(error instanceof WalError ? error.code : 'WAL_IO', message, { cause: error })
+    this.#failure = `Cannot prune or compact the archive ${archive.name}: ${reasonOf(error)}`
   }
 }
