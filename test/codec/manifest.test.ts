@@ -50,6 +50,11 @@ describe('the manifest', () => {
     )
   })
 
+  test.each([{}, { copyId: 'ab'.repeat(16), erasures: 3 }])('keeps the end at a truncation beside %j', others => {
+    const input = { ...fc.sample(manifest, 1)[0]!, ...others, endAtTruncation: 2 ** 40 }
+    expect(decodeManifest(encodeManifest(input))).toEqual(input)
+  })
+
   test('keeps the latest hundred epochs', () => {
     const [input] = fc.sample(manifest, 1)
     const epochs = Array.from({ length: 250 }, (_, i) => ({ counter: i + 1, id: 'ab'.repeat(8), startIndex: i }))

@@ -412,17 +412,18 @@ export class JetStreamWriter<In> extends LogWriter<In, PendingFrames> {
       const index = firstToKeep()
       return index > this.storedFirstIndex ? index : undefined
     }
-    return this.applyRetention(choose, target => this.truncateHead(target))
+    return this.applyRetention(choose, target => this.truncateHead(target, 'retention'))
   }
 
   /**
    * Stores a record that names the first message to keep, and then purges. After a crash in between, the next writer
    * purges. The record also has the producers if the purge deletes their last snapshot, so they are never lost.
    */
-  protected async truncateStorageHead(firstIndex: number): Promise<void> {
+  protected async truncateStorageHead(firstIndex: number, reason: 'retention' | 'truncate'): Promise<void> {
     const frame = firstIndex < this.#store.state.end.nextIndex ? await this.#findFirstKept(firstIndex) : undefined
     await this.#storeControl({
       firstIndex,
+      ...(reason === 'truncate' && { endAtTruncation: this.watermarks.committedIndex }),
       takeSnapshot: () => this.#config.keyIndex.snapshot(),
       ...(frame && { firstSeq: frame.seq, firstOffset: frame.startOffset }),
     })
