@@ -156,7 +156,7 @@ export interface RunOptions<T> {
   maxAgeMs?: number | undefined
   /**
    * Once the run has caught up, it starts at most one call in this many milliseconds, like Kafka's `linger.ms`. A full
-   * chunk or a full log ends the wait. Cannot be combined with `concurrency`. Default: 0.
+   * chunk or a full log ends the wait. Cannot be combined with `concurrency`. Default: no wait.
    */
   lingerMs?: number | undefined
   /**
