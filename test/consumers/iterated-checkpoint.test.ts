@@ -29,7 +29,7 @@ describe('checkpoint() of an iterated consumer', () => {
     const consumer = wal.consumer('view')
     const chunks = consumer.chunks()
     await chunks.next()
-    consumer.seek(3)
+    await consumer.seek(3)
     await consumer.checkpoint()
 
     await chunks.next()

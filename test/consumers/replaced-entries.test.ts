@@ -16,7 +16,7 @@ async function replaceAll(wal: Wal<string>): Promise<void> {
 describe.each(MODES)('a reset() during onLost, with %j', mode => {
   async function rejectedRun(onLost: (wal: Wal<string>) => Promise<void>) {
     const wal = await filled(9)
-    wal.consumer('view').seek(1)
+    void wal.consumer('view').seek(1)
     await wal.truncateBefore(4)
 
     const { calls, consumer, running } = start(wal, { ...mode, onError: 'retry', onLost: () => onLost(wal) })
@@ -82,7 +82,7 @@ describe('a concurrent run that finds entries deleted, and is still searching fo
 
   it('obeys a seek()', async () => {
     const { sink, finishSearch, consumer } = await searching()
-    consumer.seek(8)
+    void consumer.seek(8)
     finishSearch()
     await consumer.waitForCaughtUp()
     await turns(10)

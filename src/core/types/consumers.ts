@@ -249,24 +249,28 @@ export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncD
   /**
    * Marks entries up to `index` as processed and stores the checkpoint now, syncing the log first if necessary.
    * - Once an iterator has delivered an entry, omitting `index` fails with `WAL_INVALID_OPTION`, because a stream or
-   *   RxJS reads ahead of what is processed. Directly after `seek()`, omit it to store the new position.
+   *   RxJS reads ahead of what is processed. For a new consumer, omit it to store a `from` other than `'start'`.
    * - During `run()`, it stores only what has finished, and passing an `index` stops the run with `WAL_CONSUMER_ACTIVE`.
    * @throws `WAL_INDEX_OUT_OF_RANGE`, `WAL_CONSUMER_ACTIVE`, `WAL_IO`, `WAL_NO_SPACE`, `WAL_FAILED`, `WAL_CLOSED`
    */
   checkpoint(index?: number): Promise<void>
   /**
    * An opaque position of the last delivered entry, or undefined before the first. For exactly-once effects, store it
-   * in the same transaction as the view and resume with `seek({ position })`. Behind a stream or RxJS, which read ahead,
+   * in the same transaction as the view and resume with `from: { position }`. Behind a stream or RxJS, which read ahead,
    * store the `position` of each chunk instead.
    * For a view on a database server, use `project()` instead.
    */
   readonly position: string | undefined
   /**
-   * Sets the next entry to deliver. With `{ position }`, delivery resumes after that position. A later `run()` or
-   * `chunks()` of this handle also delivers an empty chunk where the filters skip everything, so that a stored position
-   * can follow.
+   * Sets the next entry to deliver, and resolves once that is stored. With `{ position }`, delivery resumes after that
+   * position. What the active run or loop has received before the call no longer moves the checkpoint.
+   * - If the target is not in the log, or `project()` is running, it rejects and moves nothing.
+   * - If only the write fails, it rejects, but the consumer has moved in this process. `checkpoint()` writes again.
+   * - A later `run()` or `chunks()` of this handle also delivers an empty chunk where the filters skip everything, so
+   *   that a stored position can follow.
+   * @throws `WAL_TRUNCATED`, and what `checkpoint()` throws
    */
-  seek(from: From): void
+  seek(from: From): Promise<void>
   /**
    * Calls the handler for each chunk and checkpoints after it succeeds. Resolves when the run is drained, aborted or
    * closed. Rejects if the handler fails and the error policy is `'stop'`.

@@ -196,7 +196,7 @@ export class Forwarder {
       if (this.#hasStartedOver) return false
       this.#hasStartedOver = true
       reporter.report('position lost, sending the buffer again', { reason: withoutAdvice(reason) })
-      this.#consumer.seek('start')
+      await this.#consumer.seek('start')
       return true
     }
 
@@ -216,7 +216,7 @@ export class Forwarder {
     if (to === from || (to === end && code === 'WAL_IO')) return false
 
     reporter.report('corrupt lines skipped', { lines: to - from, reason: withoutAdvice(reason) })
-    this.#consumer.seek(to)
+    await this.#consumer.seek(to)
     return true
   }
 

@@ -1,4 +1,4 @@
-import { runStored, type StoredChunk } from '../../consumers/delivery/run-hooks.js'
+import { RUN_HOOKS, runStored, type StoredChunk } from '../../consumers/delivery/run-hooks.js'
 import type { ReadableLog } from '../../core/backend.js'
 import { settledIndex } from '../../core/capabilities.js'
 import { WalError } from '../../core/errors.js'
@@ -86,8 +86,9 @@ export class InputRun<T> {
     const onError: RunOptions<T>['onError'] = (_error, _entries, { canSplit }) =>
       canSplit && supervisor.failure === undefined ? 'split' : 'stop'
     try {
-      this.#consumer.seek(start.position === undefined ? start.index : { position: start.position })
-      await runStored(this.#consumer, (chunk, context) => this.#handle(chunk, context), { ...options, onError })
+      const resumeAt = start.position === undefined ? start.index : { position: start.position }
+      const runOptions = { ...options, onError, [RUN_HOOKS]: { resumeAt } }
+      await runStored(this.#consumer, (chunk, context) => this.#handle(chunk, context), runOptions)
 
       // In a shutdown that closes everything at once, it is no fault that the store has lost its logs.
       const isInputClosed = isClosing(wal)

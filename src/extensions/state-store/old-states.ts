@@ -58,7 +58,7 @@ export class OldStates {
   async #delete(): Promise<void> {
     const { wal, log } = this.#changelog
     const from = this.#from
-    await withClosing(wal.consumer(STATE_STORE_NAME), async checkpoint => checkpoint.seek(from))
+    await withClosing(wal.consumer(STATE_STORE_NAME), checkpoint => checkpoint.seek(from))
 
     const hold = await log.lowestHold(STATE_STORE_NAME)
     if (log.isBackingUp) {

@@ -163,7 +163,7 @@ export class StateStoreImpl extends EventEmitter<StateStoreEvents> {
 
     if (name === STATE_STORE_NAME) throw invalidOption(`The consumer name '${name}' is reserved. Choose another`)
 
-    // The consumer would refuse the run too, but only after seek() has moved the other reader.
+    // The consumer would refuse the run too, but only after the store has begun to commit its start.
     if (this.#runs.has(name) || input.consumers().some(each => each.name === name && each.active)) {
       const message = `Consumer '${name}' is already running, on this input or in this state store. Give each input its own name, and wait until an earlier process() has settled. On a full log, its last commit also keeps the name.`
       throw new WalError('WAL_CONSUMER_ACTIVE', message)

@@ -197,7 +197,7 @@ export function fileSuite(connect: (path: string) => Database): void {
     const { wal, open, append, warnings } = await setUp()
     await Promise.all([append(), append(), append()])
     const mailer = wal.consumer('sums')
-    mailer.seek(2)
+    await mailer.seek(2)
     await mailer.close()
 
     // The second start is an ordinary restart.

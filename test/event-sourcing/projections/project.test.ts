@@ -127,18 +127,17 @@ describe('exactness', () => {
     expect(view.indexes).toEqual(range(1, 12))
   })
 
-  it('ignores the checkpoint and seek()', async () => {
-    const { wal, view, lines } = await projected()
+  it('ignores the checkpoint, and refuses seek()', async () => {
+    const { wal, view } = await projected()
     view.loseCommits()
     const run = view.start(wal, 'view')
     await run.caughtUp()
     for (const target of [1, 'end'] as const) {
       await wal.append('e')
-      run.consumer.seek(target)
+      await expect(run.consumer.seek(target)).rejects.toMatchObject({ code: 'WAL_CONSUMER_ACTIVE' })
       await run.caughtUp()
     }
     expect(view.indexes).toEqual(range(1, 12))
-    expect(lines.filter(({ message }) => message?.startsWith('seek() ignored'))).toHaveLength(2)
   })
 
   it('stores the position of empty chunks', async () => {

@@ -231,7 +231,7 @@ it('resumes a consumer of onOwner from a checkpoint that another process has sto
   await using operator = await followJetStreamWal(shared.nc, name, { encoding: json() })
   await eventually(() => expect(operator.consumers()).toMatchObject([{ checkpointIndex: 1 }]))
   const rewound = operator.consumer('mailer')
-  rewound.seek(1)
+  await rewound.seek(1)
   await rewound.close()
 
   await eventually(async () => {

@@ -85,7 +85,7 @@ it('observes the grace period for entries that are archived but not in the check
   await shipper.close()
   // As a crash leaves it within the grace period of entry 2.
   const checkpoint = first.consumer(name)
-  checkpoint.seek(2)
+  await checkpoint.seek(2)
   await checkpoint.checkpoint()
 
   const wal = await reopen(fixture, first)

@@ -261,7 +261,7 @@ describe('the position', () => {
     const running = walError(store.process(input, 'job', count), 'WAL_MISMATCH')
     await input.waitForProcessed('job', 5)
     const fed = feed(input, 5)
-    input.consumer('job').seek(index)
+    await input.consumer('job').seek(index)
     await Promise.all([running, fed])
     expect(store.get('n')).toBe(5)
   })

@@ -104,8 +104,7 @@ async function releaseHolds(scene: Scene): Promise<void> {
   scene.release(nextIndex)
   void scene.start('the holder', async () => {
     const holder = wal.consumer(HOLDER)
-    holder.seek(nextIndex)
-    await holder.checkpoint().finally(() => holder.close())
+    await holder.seek(nextIndex).finally(() => holder.close())
   })
   await disk.idle()
 

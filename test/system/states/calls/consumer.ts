@@ -159,8 +159,7 @@ export const FOLLOWER_CONSUMERS = {
   async deleteConsumer({ disk }, log) {
     const countFiles = () => disk.fs.crashImage({ seed: 0 }).listSync('/retired').length
     const consumer = log.consumer(NAME, { directory: '/retired' })
-    consumer.seek(8)
-    await consumer.checkpoint().finally(() => consumer.close())
+    await consumer.seek(8).finally(() => consumer.close())
     check(countFiles() === 1, 'the checkpoint is not durable')
     await log.deleteConsumer(NAME)
     check(countFiles() === 0, 'the deletion is not durable')
@@ -169,9 +168,8 @@ export const FOLLOWER_CONSUMERS = {
 
 async function storeCheckpoint({ wal }: Scene, index: number, onStored?: () => void): Promise<void> {
   const consumer = wal.consumer(NAME)
-  consumer.seek(index + 1)
   await consumer
-    .checkpoint()
+    .seek(index + 1)
     .then(onStored)
     .finally(() => consumer.close())
 }
