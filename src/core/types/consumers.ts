@@ -279,6 +279,7 @@ export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncD
   /**
    * Stops this handle's run without aborting `context.signal`. Resolves once the calls in flight have finished and the
    * checkpoint is stored. Entries in backoff are left for the next run. Do not await it inside the handler.
+   * If `run()` was never called on this handle, it stops the run of any other with this name.
    */
   drain(): Promise<void>
   /** Resolves when all entries committed before the call are processed. Rejects with `WAL_TIMEOUT` on timeout. */
