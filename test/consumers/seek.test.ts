@@ -101,6 +101,7 @@ describe('an awaited seek()', () => {
     fs.capacityBytes = fs.usedBytes
     const appended = wal.append('x'.repeat(2_000_000))
     await until(() => wal.status === 'paused')
+    await walError(consumer.seek(wal.lastIndex + 1), 'WAL_NO_SPACE')
     await consumer.seek('end')
     fs.capacityBytes = Infinity
     await appended
