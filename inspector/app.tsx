@@ -87,10 +87,17 @@ export function App() {
   )
 }
 
+/** Green means that nothing is unknown. A consumer in another process may be failing every call. */
+function healthBadge(state: State | undefined, writer: string): [tone: string, text: string] {
+  if (state?.ok === false) return ['bad', 'Unhealthy']
+  if (writer === 'unknown') return ['warn', 'Health unknown']
+  if (state?.consumers?.some(consumer => consumer.state === 'unknown')) return ['', 'Log healthy, consumers unknown']
+  return ['good', 'Healthy']
+}
+
 function Status({ state }: { state: State | undefined }) {
   const writer = state?.writer?.state ?? 'unknown'
-  const [tone, health] =
-    state?.ok === false ? ['bad', 'Unhealthy'] : writer === 'unknown' ? ['warn', 'Health unknown'] : ['good', 'Healthy']
+  const [tone, health] = healthBadge(state, writer)
   return (
     <>
       <a href="#overview" class={`badge ${tone}`} title={state?.reasons.join('\n')} data-testid="health">
