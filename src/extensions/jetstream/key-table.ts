@@ -1,4 +1,5 @@
 import { randomInt } from 'node:crypto'
+import { mix } from '../../codec/metadata/key-table.js'
 import { type IndexBounds, type KeyPageRequest, type KeyVisitor, MAX_KEY_BYTES, PAGE_KEYS } from '../../core/keys.js'
 import { readPostings, selectPostings } from '../../core/postings.js'
 
@@ -134,10 +135,9 @@ export class KeyTable {
     const records = this.#records
     const end = this.#recordEnd(record)
     const mask = this.#slots.length - 1
-    // FNV-1a. Its low bits depend only on the low bits of the input, so the high ones are folded in.
     let hash = this.#seed
-    for (let at = record + KEY_AT; at < end; at++) hash = Math.imul(hash ^ records[at]!, 0x01000193)
-    for (let slot = (hash ^ (hash >>> 15)) & mask; ; slot = (slot + 1) & mask) {
+    for (let at = record + KEY_AT; at < end; at++) hash = mix(hash ^ records[at]!)
+    for (let slot = hash & mask; ; slot = (slot + 1) & mask) {
       const other = this.#slots[slot]!
       if (other === 0) return slot
       let at = record + KEY_AT - 1
