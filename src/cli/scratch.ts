@@ -1,0 +1,22 @@
+import { mkdtemp, realpath } from 'node:fs/promises'
+import { join } from 'node:path'
+import type { WalOptions } from '../core/types/opening.js'
+import { openWal } from '../file-log/open.js'
+import { ignoreMissing } from '../file-system/errno.js'
+import { removeTree } from '../file-system/remove-file.js'
+import { privilegedFileSystem } from '../file-system/root.js'
+
+/* Root may test a directory of another user, who can replace whatever is in it. So links are followed only at the start. */
+
+export async function createScratch(directory: string, command: string): Promise<string> {
+  return mkdtemp(join(await realpath(directory), `.walrus-${command}-`))
+}
+
+export function openScratchLog(path: string, options?: WalOptions) {
+  // `fileSystem` would turn off the default of `inlineIo`.
+  return openWal(path, { ...options, fileSystem: privilegedFileSystem(), inlineIo: true })
+}
+
+export function removeScratch(scratch: string): Promise<void> {
+  return removeTree(privilegedFileSystem(), scratch).catch(ignoreMissing)
+}
