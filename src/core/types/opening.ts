@@ -36,7 +36,7 @@ export interface WalOptions {
    * Observable or an AsyncIterable). Default: none.
    *
    * If the log is paused, it rotates when the pause ends. A trigger that throws fires no more, and is logged at `error`
-   * unless it throws an `AbortError`.
+   * unless it throws an `AbortError`. A stream or an iterator serves only one open, because `close()` ends it.
    */
   rotation?:
     | {
