@@ -85,3 +85,12 @@ describe.each(['binary', 'ndjson'] as const)('a loop over indexes, %s', format =
     expect(wal.getSync(1102).data).toBe('old 1102;')
   })
 })
+
+it('reports a length that does not fit in 31 bits as corruption', async () => {
+  const fs = new SimulatedFileSystem()
+  const wal = track(await openLog(fs))
+  await wal.appendBatch(texts('old', 1, 3))
+  const { path } = (await wal.rotate())!
+  flipBit(fs, path, fs.contents(path).indexOf('old 2;') - 25, 7)
+  expect(() => wal.getSync(2)).toThrow(expect.objectContaining({ code: 'WAL_CORRUPT' }))
+})
