@@ -12,6 +12,6 @@ it('shows the directory, status and indexes in console.log()', async () => {
   const indexes = 'firstIndex: 1, lastIndex: 2, committedIndex: 2, durableIndex: 2'
   const options = { breakLength: Infinity }
   expect(inspect(wal, options)).toBe(`Wal { directory: '/log', status: 'closed', ${indexes} }`)
-  expect(inspect(follower, options)).toBe(`WalReader { directory: '/log', status: 'open', ${indexes} }`)
+  expect(inspect(follower, options)).toBe(`WalFollower { directory: '/log', status: 'open', ${indexes} }`)
   await follower.close()
 })

@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest'
 import { internalsOf } from '../../src/core/internals.js'
-import { followWal, openWal, text, type WalReader } from '../../src/index.js'
+import { followWal, openWal, text, type WalFollower } from '../../src/index.js'
 import { walError } from '../helpers/waiting.js'
 import { fill, open, range } from './helpers.js'
 
-const ids = (wal: WalReader<unknown>) =>
+const ids = (wal: WalFollower<unknown>) =>
   Promise.all(range(wal.firstIndex, wal.committedIndex).map(index => wal.entryId(index)))
 
 describe.each(['binary', 'ndjson'] as const)('entryId() in a %s log', format => {

@@ -27,7 +27,7 @@ it('names a wrong argument by its public type', async () => {
   const wal = await openLog(fileSystem, { encoding: json() })
   await using follower = await followWal('/log', { fileSystem, encoding: json() })
   await using store = await openStateStore(wal)
-  const values: Record<string, unknown> = { Wal: wal, WalReader: follower, StateStore: store }
+  const values: Record<string, unknown> = { Wal: wal, WalFollower: follower, StateStore: store }
   if (CAN_SHARE) values['SharedWal'] = await sharedFixture().share()
 
   for (const [type, value] of Object.entries(values))

@@ -9,7 +9,7 @@ import { buffer, text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
-import { followWal, json, type WalReader } from 'walrus-wal'
+import { followWal, json, type WalFollower } from 'walrus-wal'
 import { followJetStreamWal } from 'walrus-wal/jetstream'
 import { workingDirectory } from '../examples/harness.js'
 import { eventually, startNodes } from '../extensions/jetstream/helpers.js'
@@ -121,7 +121,7 @@ async function uploadThrough(hosts: Host[], serverFaults: Fault[]): Promise<void
   expect(keys, 'the client must not go back to a confirmed part').toHaveLength(PARTS)
 }
 
-async function expectLines(log: WalReader<{ item: string }>, lines: number): Promise<void> {
+async function expectLines(log: WalFollower<{ item: string }>, lines: number): Promise<void> {
   let count = 0
   for await (const { data } of log.replay()) expect(data.item).toBe(itemOf(count++))
   expect(count).toBe(lines)

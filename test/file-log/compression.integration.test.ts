@@ -5,7 +5,7 @@ import { describe, expect, it, vi } from 'vitest'
 import { copyWal } from '../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import type { SimulatedOperation } from '../../src/extensions/testing/simulation/operation.js'
-import { followWal, text, type Wal, type WalReader } from '../../src/index.js'
+import { followWal, text, type Wal, type WalFollower } from '../../src/index.js'
 import { deferred } from '../../src/util/waiters.js'
 import { range } from '../consumers/helpers.js'
 import { isGzip } from '../helpers/compressed.js'
@@ -37,7 +37,7 @@ async function fill(wal: Wal<string>, segments = 1): Promise<void> {
   }
 }
 
-async function expectEvents(log: WalReader<string>, count: number): Promise<void> {
+async function expectEvents(log: WalFollower<string>, count: number): Promise<void> {
   expect((await log.replay().toArray()).map(({ data }) => data)).toEqual(range(1, count).map(event))
   expect((await log.replay({ reverse: true }).toArray()).length).toBe(count)
   expect((await log.get(count)).data).toBe(event(count))

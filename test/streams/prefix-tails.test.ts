@@ -1,6 +1,6 @@
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
-import { followWal, text, type Wal, type WalReader } from '../../src/index.js'
+import { followWal, text, type Wal, type WalFollower } from '../../src/index.js'
 import { BaseCursor } from '../../src/log/reading/base-cursor.js'
 import { range } from '../consumers/helpers.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
@@ -9,7 +9,7 @@ import { turns, until, walError } from '../helpers/waiting.js'
 const track = closeAfterEach()
 
 describe.each(['the writer', 'a follower'])('a tail with keyPrefix on %s', side => {
-  async function setUp(): Promise<{ wal: Wal<string>; reader: WalReader<string> }> {
+  async function setUp(): Promise<{ wal: Wal<string>; reader: WalFollower<string> }> {
     const fs = new SimulatedFileSystem()
     const wal = track(await openLog(fs))
     if (side === 'the writer') return { wal, reader: wal }

@@ -6,7 +6,7 @@ import type { WalError } from '../../core/errors.js'
 import { findLatest } from '../../core/keys.js'
 import { sizes } from '../../core/tuning.js'
 import type { Entry, EntryMetadata, EntryOptions } from '../../core/types/entries.js'
-import type { WalReader } from '../../core/types/log.js'
+import type { WalBase } from '../../core/types/log.js'
 import { invalidOption } from '../../core/validate.js'
 import { builtin } from '../../util/builtins.js'
 import { systemClock } from '../../util/clock.js'
@@ -91,7 +91,7 @@ function claimName(log: object & { [NAMES]?: Map<string, Reducer> }, name: strin
  */
 export class KeyStates<State, Out> {
   readonly log: ReadableLog<Out>
-  readonly #reader: WalReader<Out>
+  readonly #reader: WalBase<Out>
   readonly #config: StatesConfig<State, Out>
   readonly #truncations: { count: number }
   /** Set if states are stored. */

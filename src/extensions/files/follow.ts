@@ -28,7 +28,7 @@ const optionRules: RulesFor<FollowFilesOptions> = {
   unterminated: oneOf('wait', 'keep'),
   edited: oneOf('refuse', 'store'),
   settleMs: rules.duration,
-  pollMs: rules.duration,
+  pollIntervalMs: rules.duration,
   signal: rules.signal,
 }
 

@@ -119,14 +119,14 @@ export class Scanner {
     return files.size + folders.size
   }
 
-  get #pollMs(): number {
-    return this.#context.options.pollMs ?? Math.max(MIN_POLL_MS, POLL_MS_PER_PATH * this.#listedPaths)
+  get #pollIntervalMs(): number {
+    return this.#context.options.pollIntervalMs ?? Math.max(MIN_POLL_MS, POLL_MS_PER_PATH * this.#listedPaths)
   }
 
   /** Returns when the next scan is due. */
   async #followEvents(watcher: Watcher): Promise<void> {
     const now = this.#context.clock.monotonic()
-    const times = { earliest: now + MIN_PAUSE_MS_PER_PATH * this.#listedPaths, latest: now + this.#pollMs }
+    const times = { earliest: now + MIN_PAUSE_MS_PER_PATH * this.#listedPaths, latest: now + this.#pollIntervalMs }
     const next = () => watcher.next(times, () => this.#exposedFiles())
     for (let written = await next(); written !== undefined; written = await next()) {
       for (const path of written) {
@@ -229,7 +229,7 @@ export class Scanner {
             },
             () => undefined,
           )
-      }, this.#pollMs)
+      }, this.#pollIntervalMs)
     let cancel = schedule()
     try {
       return await visit()

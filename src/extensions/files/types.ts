@@ -41,7 +41,7 @@ export interface FollowFilesOptions<In = unknown> {
    */
   settleMs?: number | undefined
   /** The milliseconds between listings if the system reports no change, as on NFS. Default: 10 per file, at least 1,000. */
-  pollMs?: number | undefined
+  pollIntervalMs?: number | undefined
   /** Ends the call, which then resolves without waiting for commits, even if `once` has not finished. */
   signal?: AbortSignal | undefined
 }

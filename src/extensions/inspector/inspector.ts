@@ -1,5 +1,5 @@
 import { randomBytes } from 'node:crypto'
-import type { WalReader } from '../../core/types/log.js'
+import type { WalBase } from '../../core/types/log.js'
 import { checkArgument, rules } from '../../core/validate.js'
 import { systemClock } from '../../util/clock.js'
 import { createHandler, handleWeb, type Inspector } from './adapters.js'
@@ -35,7 +35,7 @@ const HEADERS = {
  * @throws WAL_INVALID_OPTION, or TypeError for an argument of the wrong type.
  * @experimental
  */
-export function inspectorFor(wal: WalReader<unknown>, options: InspectorOptions = {}): Inspector {
+export function inspectorFor(wal: WalBase<unknown>, options: InspectorOptions = {}): Inspector {
   checkArgument('inspectorFor()', 'wal', wal, rules.localLog)
   return createInspector(inspectedLog(wal), options)
 }

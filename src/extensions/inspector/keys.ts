@@ -1,5 +1,5 @@
 import { WalError } from '../../core/errors.js'
-import type { WalReader } from '../../core/types/log.js'
+import type { WalBase } from '../../core/types/log.js'
 import { lastEntryOf } from './entries.js'
 
 const PAGE_KEYS = 100
@@ -14,7 +14,7 @@ export interface KeyPage {
 }
 
 /** Lists one page of keys in sorted order. An empty `after` starts at the first key. */
-export async function listKeys(reader: WalReader<unknown>, prefix: string, after: string): Promise<KeyPage> {
+export async function listKeys(reader: WalBase<unknown>, prefix: string, after: string): Promise<KeyPage> {
   const scope = prefix === '' ? {} : { keyPrefix: prefix }
   const names = await reader.keys({ ...scope, after: after || undefined, limit: PAGE_KEYS + 1 }).toArray()
   const keys: KeyRow[] = []

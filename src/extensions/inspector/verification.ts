@@ -1,4 +1,4 @@
-import type { WalReader } from '../../core/types/log.js'
+import type { WalBase } from '../../core/types/log.js'
 import type { Finding, Progress, VerifyReport } from '../../core/types/reports.js'
 import { systemClock } from '../../util/clock.js'
 
@@ -11,13 +11,13 @@ export type VerificationState =
 
 /** Runs one background verification at a time. */
 export class Verification {
-  readonly #reader: WalReader<unknown>
+  readonly #reader: WalBase<unknown>
   #stop: AbortController | undefined
   /** From the last completed run, so that starting or canceling another does not hide corruption. */
   findings: readonly Finding[] = []
   state: VerificationState = { kind: 'none' }
 
-  constructor(reader: WalReader<unknown>) {
+  constructor(reader: WalBase<unknown>) {
     this.#reader = reader
   }
 

@@ -3,4 +3,4 @@
  * @module walrus-wal/opentelemetry
  */
 
-export { exportTo } from './metrics/opentelemetry.js'
+export { exportToOpenTelemetry } from './metrics/opentelemetry.js'

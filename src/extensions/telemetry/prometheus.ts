@@ -3,4 +3,4 @@
  * @module walrus-wal/prometheus
  */
 
-export { exportTo, type PrometheusClient, type PrometheusRegistry } from './metrics/prometheus.js'
+export { exportToPrometheus, type PrometheusClient, type PrometheusRegistry } from './metrics/prometheus.js'

@@ -5,7 +5,7 @@ import { bytes, json, text } from '../../../src/codec/encodings/encoding.js'
 import { structured } from '../../../src/codec/encodings/structured.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import type { Entry } from '../../../src/core/types/entries.js'
-import type { Wal, WalReader } from '../../../src/core/types/log.js'
+import type { Wal, WalFollower } from '../../../src/core/types/log.js'
 import type { WalOptions } from '../../../src/core/types/opening.js'
 import type { Progress } from '../../../src/core/types/reports.js'
 import { copyWal } from '../../../src/extensions/admin/copy.js'
@@ -38,12 +38,12 @@ function withoutChecksum({ checksum: _, ...entry }: Entry<unknown>) {
   return entry
 }
 
-async function readEntries(wal: WalReader<unknown>) {
+async function readEntries(wal: WalFollower<unknown>) {
   return (await collectEntries(wal.replay())).map(withoutChecksum)
 }
 
 /** The last index of every batch. */
-async function batchEnds(wal: WalReader<unknown>): Promise<number[]> {
+async function batchEnds(wal: WalFollower<unknown>): Promise<number[]> {
   const ends: number[] = []
   const cursor = internalsOf(wal)!.log.cursor({
     live: false,

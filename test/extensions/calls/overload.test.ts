@@ -5,7 +5,7 @@ import { internalsOf } from '../../../src/core/internals.js'
 import { queuesOf } from '../../../src/event-sourcing/aggregates/command-queues.js'
 import { CallRunner } from '../../../src/extensions/calls/call-runner.js'
 import { encodeCall, unwrapReply } from '../../../src/extensions/calls/messages.js'
-import { exportTo } from '../../../src/extensions/telemetry/prometheus.js'
+import { exportToPrometheus } from '../../../src/extensions/telemetry/prometheus.js'
 import { MemoryStorage, openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { aggregates, command, health, json, type RunOptions, WalError } from '../../../src/index.js'
 import { systemClock } from '../../../src/util/clock.js'
@@ -153,7 +153,7 @@ describe('an owner', () => {
   it('counts every refusal in stats() and the metrics, and logs one line a minute', async () => {
     const { wal, send, clock, logger } = await setUp()
     const registry = new promClient.Registry()
-    onTestFinished(exportTo(wal, registry, promClient))
+    onTestFinished(exportToPrometheus(wal, registry, promClient))
     for (let second = 0; second < 90; second++) {
       clock.block(1000)
       await send('compute', [second], -5000)

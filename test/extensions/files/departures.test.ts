@@ -100,7 +100,7 @@ describe.runIf(process.platform === 'linux')('descriptors', () => {
   it('are limited to 256, and closed when the call ends', async () => {
     const { wal, inbox, path, follow } = await setUp({ sync: 'never' })
     for (let i = 0; i < 260; i++) fs.writeFileSync(path(`${i}.log`), `${i}\n`)
-    const stop = follow({ ...NEVER_SETTLES, pollMs: 600_000 })
+    const stop = follow({ ...NEVER_SETTLES, pollIntervalMs: 600_000 })
     await wal.waitForCommit(260)
     await eventually(() => expect(openFilesIn(inbox)).toBe(256))
     await stop()

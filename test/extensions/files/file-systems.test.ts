@@ -98,7 +98,7 @@ describe('followFiles()', () => {
   // Only inotify reports every write at once.
   it.runIf(process.platform === 'linux')('reads new files and new lines without polling', async () => {
     const { wal, path, follow } = await setUp()
-    follow({ pollMs: 3_600_000 })
+    follow({ pollIntervalMs: 3_600_000 })
     for (const [i, name] of ['a', 'a', 'b', 'a'].entries()) {
       fs.appendFileSync(path(name), `${i}\n`)
       await eventually(() => expect(wal.committedIndex).toBe(i + 1))

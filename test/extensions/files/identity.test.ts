@@ -49,7 +49,7 @@ describe('which file is which', () => {
     const { wal, path, run } = await setUp()
     for (const name of ['a.log', 'b.log']) fs.writeFileSync(path(name), lines('a', 2000))
     const stop = new AbortController()
-    const following = run({ once: false, pollMs: 20, signal: stop.signal })
+    const following = run({ once: false, pollIntervalMs: 20, signal: stop.signal })
     await eventually(() => expect(health(wal).reasons).toEqual([expect.stringContaining('the same bytes')]))
     await expect(run()).rejects.toMatchObject({ code: 'WAL_PRODUCER_ACTIVE' })
     for (const name of ['a', 'b']) fs.appendFileSync(path(`${name}.log`), `${name} differs\n`)

@@ -75,7 +75,13 @@ export async function setUp(options: object = {}) {
     /** Starts a call, and returns a function that ends it. */
     follow(more?: Partial<FollowFilesOptions>) {
       const stop = new AbortController()
-      const following = followFiles(wal, inbox, { ...ALL, pollMs: 10, settleMs: 50, signal: stop.signal, ...more })
+      const following = followFiles(wal, inbox, {
+        ...ALL,
+        pollIntervalMs: 10,
+        settleMs: 50,
+        signal: stop.signal,
+        ...more,
+      })
       const end = () => {
         stop.abort()
         return following

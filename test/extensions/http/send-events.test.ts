@@ -4,7 +4,7 @@ import { pipeline } from 'node:stream/promises'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { describe, expect, it } from 'vitest'
 import { sendEvents } from '../../../src/extensions/http/index.js'
-import type { WalReader } from '../../../src/index.js'
+import type { WalFollower } from '../../../src/index.js'
 import { type Kind, type Protocol, serveFeed, until } from './feed-server.js'
 
 const SOURCE = { accept: 'text/event-stream' }
@@ -228,7 +228,7 @@ describe.each<[Kind, Protocol]>([
       const client = t.open({}, { reads: false })
       await until(() => t.feeds[0]?.isPaused() && t.feeds[0].readableLength > 10_000)
       await t.writer.truncateBefore(t.writer.lastIndex)
-      await until(() => (t.log as WalReader<unknown>).firstIndex === t.writer.lastIndex)
+      await until(() => (t.log as WalFollower<unknown>).firstIndex === t.writer.lastIndex)
       client.read()
       await until(() => client.isOver)
 
@@ -242,7 +242,7 @@ describe.each<[Kind, Protocol]>([
       const client = await t.receive(3)
       await t.writer.truncateAfter(2)
       await t.writer.appendBatch([5, 6])
-      await until(() => client.isOver && (t.log as WalReader<unknown>).lastIndex === 4)
+      await until(() => client.isOver && (t.log as WalFollower<unknown>).lastIndex === 4)
       expect([client.isBroken, client.ids().length]).toEqual([true, 3])
       expect((await t.get(withId(client.ids()[2]))).status).toBe(410)
       expect((await t.receive(2, withId(client.ids()[1]))).text).toMatch(/"data":5.*"data":6/s)

@@ -3,13 +3,13 @@ import { expect, it, onTestFinished, vi } from 'vitest'
 import { inspectWal } from '../../../src/extensions/admin/index.js'
 import { inspectorFor } from '../../../src/extensions/inspector/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { followWal, json, text, type WalReader } from '../../../src/index.js'
+import { followWal, json, text, type WalFollower } from '../../../src/index.js'
 import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'
 
 const track = closeAfterEach(() => {})
 const POLL = { timeout: 20_000 }
 
-function client(log: WalReader<unknown>) {
+function client(log: WalFollower<unknown>) {
   const inspector = inspectorFor(log, { allowChanges: true })
   onTestFinished(inspector.close)
   const headers = { authorization: `Bearer ${inspector.token}`, 'x-walrus-inspector': '1' }

@@ -1,6 +1,6 @@
 import { ClosedConnectionError } from '@nats-io/nats-core'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import type { WalReader } from '../../../src/core/types/log.js'
+import type { WalFollower } from '../../../src/core/types/log.js'
 import { copyWal } from '../../../src/extensions/admin/copy.js'
 import { LogStream } from '../../../src/extensions/jetstream/log-stream.js'
 import { Session } from '../../../src/extensions/jetstream/session.js'
@@ -13,7 +13,7 @@ import { oneServer } from './one-server.js'
 const nats = oneServer()
 
 describe('while the server does not respond, the signal interrupts', () => {
-  type Operation = (log: WalReader<string>, signal: AbortSignal) => Promise<unknown>
+  type Operation = (log: WalFollower<string>, signal: AbortSignal) => Promise<unknown>
   const from = { timestamp: 1 }
   const options = { timeoutMs: 1e9, readCacheBytes: 1 }
 
@@ -25,7 +25,7 @@ describe('while the server does not respond, the signal interrupts', () => {
     const connection = intercept(nats.nc, (subject, send) =>
       subject.includes(blockedSubject) ? gate.pass().then(send) : send(),
     )
-    const expectAbort = async (log: WalReader<string>, operation: Operation) => {
+    const expectAbort = async (log: WalFollower<string>, operation: Operation) => {
       const controller = new AbortController()
       gate.isClosed = true
       onTestFinished(() => gate.open())

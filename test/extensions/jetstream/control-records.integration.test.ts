@@ -1,7 +1,7 @@
 import { jetstreamManager } from '@nats-io/jetstream'
 import { expect, it } from 'vitest'
 import { text } from '../../../src/codec/encodings/encoding.js'
-import type { Wal, WalReader } from '../../../src/core/types/log.js'
+import type { Wal, WalFollower } from '../../../src/core/types/log.js'
 import { copyWal } from '../../../src/extensions/admin/copy.js'
 import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { walError } from '../../helpers/waiting.js'
@@ -47,7 +47,7 @@ it('writers and followers agree on the producers through deletions, truncations 
   let wal = await openWriter(nats.nc, name)
   const follower = await openFollower(nats.nc, name)
   const model = new Map<string, bigint>()
-  const read = async (log: WalReader<string>) => new Map((await log.producers()).map(p => [p.id, p.sequence]))
+  const read = async (log: WalFollower<string>) => new Map((await log.producers()).map(p => [p.id, p.sequence]))
   for (let step = 1, seed = 1; step <= 400; step++) {
     seed = (seed * 48_271) % 0x7fffffff
     const id = `p${(seed >> 8) % 6}`

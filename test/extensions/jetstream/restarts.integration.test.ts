@@ -1,6 +1,6 @@
 import { jetstreamManager } from '@nats-io/jetstream'
 import { describe, expect, it } from 'vitest'
-import type { Wal, WalReader } from '../../../src/core/types/log.js'
+import type { Wal, WalFollower } from '../../../src/core/types/log.js'
 import { emptyState } from '../../../src/extensions/jetstream/control.js'
 import { LogStream } from '../../../src/extensions/jetstream/log-stream.js'
 import { Session } from '../../../src/extensions/jetstream/session.js'
@@ -16,7 +16,7 @@ const nats = oneServer()
 const { logger } = fakeLogger()
 const streams = async () => (await jetstreamManager(nats.nc)).streams
 const streamBytes = async (name: string) => (await (await streams()).info(`WAL_${name}`)).state.bytes
-const sequences = async (log: WalReader<string>) => new Map((await log.producers()).map(p => [p.id, p.sequence]))
+const sequences = async (log: WalFollower<string>) => new Map((await log.producers()).map(p => [p.id, p.sequence]))
 
 const addProducers = (wal: Wal<string>, count: number) =>
   Promise.all(range(1, count).map(n => wal.append('', { producer: { id: `${n}`.padEnd(100), sequence: n } })))

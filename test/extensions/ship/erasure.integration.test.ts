@@ -7,7 +7,7 @@ import { rolldown } from 'rolldown'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { type ArchiveStore, restoreWal, s3, verifyArchive } from '../../../src/extensions/ship/index.js'
 import { decodeHeader, ObjectCodec } from '../../../src/extensions/ship/object.js'
-import { followWal, text, type WalReader } from '../../../src/index.js'
+import { followWal, text, type WalFollower } from '../../../src/index.js'
 import { fromRoot } from '../../helpers/project.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { type Command, ERASED_KEY, HOUR_MS, retention, SECRET, type Setup } from './erasure/protocol.js'
@@ -101,7 +101,7 @@ async function objectsWithSecret(store: ArchiveStore): Promise<string[]> {
   return found
 }
 
-async function entriesOf(reader: WalReader<string>, from = 1) {
+async function entriesOf(reader: WalFollower<string>, from = 1) {
   const entries = await reader.replay({ from }).toArray()
   return Promise.all(entries.map(async entry => ({ ...entry, id: await reader.entryId(entry.index) })))
 }

@@ -3,7 +3,7 @@ import { expect, onTestFinished } from 'vitest'
 import { internalsOf, type StoredHold } from '../../../src/core/internals.js'
 import { shipperName } from '../../../src/core/shipper-name.js'
 import type { Entry } from '../../../src/core/types/entries.js'
-import type { Wal, WalReader } from '../../../src/core/types/log.js'
+import type { Wal, WalFollower } from '../../../src/core/types/log.js'
 import {
   type ArchiveStore,
   type RestoreOptions,
@@ -55,7 +55,7 @@ export class ArchiveFixture {
   }
 
   async ship(
-    wal: WalReader<unknown>,
+    wal: WalFollower<unknown>,
     options: ShipOptions = {},
     store: ArchiveStore = this.store,
   ): Promise<WalShipper> {
@@ -138,13 +138,13 @@ export async function shipEach(wal: Wal<string>, shipper: WalShipper, count: num
   await setImmediate()
 }
 
-export async function readAll(wal: WalReader<string>): Promise<Entry<string>[]> {
+export async function readAll(wal: WalFollower<string>): Promise<Entry<string>[]> {
   const entries: Entry<string>[] = []
   for await (const entry of wal.replay({ skipGaps: true })) entries.push(entry)
   return entries
 }
 
-export async function expectSameLog(actual: WalReader<string>, expected: WalReader<string>): Promise<void> {
+export async function expectSameLog(actual: WalFollower<string>, expected: WalFollower<string>): Promise<void> {
   expect([actual.firstIndex, actual.lastIndex]).toEqual([expected.firstIndex, expected.lastIndex])
   expect(await readAll(actual)).toEqual(await readAll(expected))
   expect((await actual.verify()).findings.filter(({ kind }) => kind !== 'gap')).toEqual([])

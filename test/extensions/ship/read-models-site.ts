@@ -19,8 +19,8 @@ import {
   type ReadModelOptions,
   readModel,
   type Wal,
+  type WalFollower,
   type WalOptions,
-  type WalReader,
 } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { fromRoot } from '../../helpers/project.js'
@@ -94,7 +94,7 @@ export class Site {
     return this.track(await openWal(this.path(name), { encoding: json<Sale>(), reserveBytes: 0, logger, ...options }))
   }
 
-  async ship(wal: WalReader<Sale>, options?: ShipOptions, store: ArchiveStore = this.store()): Promise<WalShipper> {
+  async ship(wal: WalFollower<Sale>, options?: ShipOptions, store: ArchiveStore = this.store()): Promise<WalShipper> {
     return this.track(await shipWal(wal, store, { intervalMs: 20, retentionGraceMs: 0, ...options }))
   }
 

@@ -5,7 +5,7 @@ import promClient from 'prom-client'
 import { expect, it, onTestFinished } from 'vitest'
 import { inspectWal } from '../../../src/extensions/admin/index.js'
 import { inspectorFor } from '../../../src/extensions/inspector/index.js'
-import { exportTo } from '../../../src/extensions/telemetry/prometheus.js'
+import { exportToPrometheus } from '../../../src/extensions/telemetry/prometheus.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { health } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
@@ -14,7 +14,7 @@ import { catchUp, count, increment, type Log, logAt, memoryLog, setUp, storeOn }
 
 function metricsOf(log: Log): Promise<string> {
   const registry = new promClient.Registry()
-  onTestFinished(exportTo(log, registry, promClient))
+  onTestFinished(exportToPrometheus(log, registry, promClient))
   return registry.metrics()
 }
 

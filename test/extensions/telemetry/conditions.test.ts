@@ -4,9 +4,9 @@ import { rmSync } from 'node:fs'
 import promClient from 'prom-client'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { directoryStore, shipWal } from '../../../src/extensions/ship/index.js'
-import { exportTo } from '../../../src/extensions/telemetry/prometheus.js'
+import { exportToPrometheus } from '../../../src/extensions/telemetry/prometheus.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { followWal, health, type WalReader } from '../../../src/index.js'
+import { followWal, health, type WalFollower } from '../../../src/index.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, directory, type LogOptions, openLog } from '../../helpers/open-log.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
@@ -16,8 +16,8 @@ const isSegmentWrite = ({ kind, path }: { kind: string; path: string }) => kind 
 const positive = expect.toSatisfy((value: number) => value > 0)
 
 /** Exports a log. `reports()` waits for health fields and series, which are named like `status_paused`. */
-function monitor(wal: WalReader<unknown>, registry = new promClient.Registry()) {
-  const stop = exportTo(wal, registry, promClient)
+function monitor(wal: WalFollower<unknown>, registry = new promClient.Registry()) {
+  const stop = exportToPrometheus(wal, registry, promClient)
   onTestFinished(stop)
   const scrape = async () => {
     const values: Record<string, unknown> = { ...health(wal) }

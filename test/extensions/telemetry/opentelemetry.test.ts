@@ -7,7 +7,7 @@ import {
 } from '@opentelemetry/sdk-metrics'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { METRICS } from '../../../src/extensions/telemetry/metrics/list.js'
-import { exportTo } from '../../../src/extensions/telemetry/opentelemetry.js'
+import { exportToOpenTelemetry } from '../../../src/extensions/telemetry/opentelemetry.js'
 import { followWal, text } from '../../../src/index.js'
 import { openLog } from '../../helpers/open-log.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
@@ -31,11 +31,11 @@ function createMeter() {
   return { meter: provider.getMeter('walrus'), provider, collect }
 }
 
-describe('exportTo() of walrus-wal/opentelemetry', () => {
+describe('exportToOpenTelemetry() of walrus-wal/opentelemetry', () => {
   it('records metrics until it is stopped', async () => {
     const { meter, provider, collect } = createMeter()
     const wal = await openLog(directory)
-    const stop = exportTo(wal, meter)
+    const stop = exportToOpenTelemetry(wal, meter)
     await wal.appendBatch(['one', 'two', 'three'])
     const mailer = wal.consumer('mailer')
     await mailer.checkpoint(1)
@@ -71,7 +71,7 @@ describe('exportTo() of walrus-wal/opentelemetry', () => {
     const wal = await openLog(directory)
     await wal.append('one')
     const follower = await followWal(directory, { encoding: text() })
-    exportTo(follower, meter)
+    exportToOpenTelemetry(follower, meter)
     const collected = await collect()
     const gauge = (name: string) => collected.get(name)?.dataPoints[0]?.value
     expect(gauge('walrus_is_follower')).toBe(1)

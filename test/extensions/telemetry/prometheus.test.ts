@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import promClient from 'prom-client'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { METRICS } from '../../../src/extensions/telemetry/metrics/list.js'
-import { exportTo } from '../../../src/extensions/telemetry/prometheus.js'
+import { exportToPrometheus } from '../../../src/extensions/telemetry/prometheus.js'
 import { openBytes, openLog } from '../../helpers/open-log.js'
 import { fromRoot } from '../../helpers/project.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
@@ -37,8 +37,8 @@ describe('walrus-wal/prometheus', () => {
     const register = new promClient.Registry()
     const a = await openLog(join(directory, 'a'), { sync: 'never' })
     const b = await openLog(join(directory, 'b'))
-    const stop = exportTo(a, register, promClient)
-    exportTo(b, register, promClient)
+    const stop = exportToPrometheus(a, register, promClient)
+    exportToPrometheus(b, register, promClient)
     await a.appendBatch(['one', 'two', 'three'])
     await a.sync()
     const mailer = a.consumer('mailer')
@@ -71,7 +71,7 @@ describe('walrus-wal/prometheus', () => {
   it('counts the skips and dead letters of a consumer from 0, across its runs', async () => {
     const register = new promClient.Registry()
     const wal = await openLog(directory)
-    exportTo(wal, register, promClient)
+    exportToPrometheus(wal, register, promClient)
     const consumer = wal.consumer('uplink')
     const series = `walrus_consumer_given_up_entries_total{${labelOf(wal)},consumer="uplink"}`
     const counts = [(await scrape(register)).get(series)]
@@ -93,10 +93,10 @@ describe('walrus-wal/prometheus', () => {
     const register = new promClient.Registry()
     vi.resetModules()
     const other = await import('../../../src/extensions/telemetry/prometheus.js')
-    expect(other.exportTo).not.toBe(exportTo)
+    expect(other.exportToPrometheus).not.toBe(exportToPrometheus)
     const logs = [await openLog(join(directory, 'a')), await openLog(join(directory, 'b'))] as const
-    exportTo(logs[0], register, promClient)
-    other.exportTo(logs[1], register, promClient)
+    exportToPrometheus(logs[0], register, promClient)
+    other.exportToPrometheus(logs[1], register, promClient)
     await Promise.all(logs.map(log => log.append('one')))
     await new Promise(setImmediate)
     const metrics = await scrape(register)
@@ -110,9 +110,9 @@ describe('walrus-wal/prometheus', () => {
   it('registers its metrics again after registry.clear()', async () => {
     const register = new promClient.Registry()
     const wal = await openLog(join(directory, 'a'))
-    exportTo(wal, register, promClient)()
+    exportToPrometheus(wal, register, promClient)()
     register.clear()
-    exportTo(wal, register, promClient)
+    exportToPrometheus(wal, register, promClient)
     expect((await scrape(register)).get(`walrus_last_index{${labelOf(wal)}}`)).toBe(0)
     await wal.close()
   })
@@ -120,7 +120,7 @@ describe('walrus-wal/prometheus', () => {
   it('registers every metric with its type and help', async () => {
     const register = new promClient.Registry()
     const wal = await openBytes(directory)
-    exportTo(wal, register, promClient)
+    exportToPrometheus(wal, register, promClient)
     const metrics = await register.getMetricsAsJSON()
     expect(metrics.map(({ name, type, help }) => ({ name, kind: String(type), help }))).toEqual(
       METRICS.map(({ name, kind, help }) => ({ name, kind, help })),

@@ -2,7 +2,7 @@ import { gunzipSync } from 'node:zlib'
 import { text } from '../../../src/codec/encodings/encoding.js'
 import type { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { SimulatedOperation } from '../../../src/extensions/testing/simulation/operation.js'
-import { followWal, type Wal, type WalReader } from '../../../src/index.js'
+import { followWal, type Wal, type WalFollower } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { isGzipFile } from '../../helpers/compressed.js'
 import { directory } from '../../helpers/open-log.js'
@@ -19,7 +19,7 @@ export async function fill(wal: Wal<string>): Promise<void> {
 /** The indexes that remain after `fill` and a deletion of 'gone' at index 13. */
 export const LIVE = [2, 4, 6, 8, 10, 12, 13]
 
-export async function indexesOf(wal: WalReader<string>, options: Parameters<typeof wal.replay>[0] = {}) {
+export async function indexesOf(wal: WalFollower<string>, options: Parameters<typeof wal.replay>[0] = {}) {
   return (await wal.replay(options).toArray()).map(({ index }) => index)
 }
 
@@ -41,7 +41,7 @@ export async function filesWith(fs: SimulatedFileSystem, word = 'SECRET', path =
 }
 
 /** Does not poll by itself. */
-export function follow(fileSystem: SimulatedFileSystem): Promise<WalReader<string>> {
+export function follow(fileSystem: SimulatedFileSystem): Promise<WalFollower<string>> {
   return followWal(directory, { fileSystem, encoding: text(), pollIntervalMs: 60_000 })
 }
 

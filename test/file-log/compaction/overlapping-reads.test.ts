@@ -1,11 +1,11 @@
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { followWal, openWal, type WalReader } from '../../../src/index.js'
+import { followWal, openWal, type WalFollower } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { turns, walError } from '../../helpers/waiting.js'
 
 const COUNT = 601
-const READS: Record<string, (log: WalReader<Buffer>) => { toArray(): Promise<unknown[]> }> = {
+const READS: Record<string, (log: WalFollower<Buffer>) => { toArray(): Promise<unknown[]> }> = {
   'a replay': log => log.replay(),
   'a reverse replay': log => log.replay({ reverse: true }),
   'a replay of a prefix': log => log.replay({ keyPrefix: 'user' }),

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { internalsOf } from '../../../src/core/internals.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
-import type { WalReader } from '../../../src/index.js'
+import type { WalFollower } from '../../../src/index.js'
 import { closeAfterEach, directory, openBytes, openLog } from '../../helpers/open-log.js'
 import { filesIn, fill, follow, indexesOf, LIVE, stopAt } from './fixture.js'
 
@@ -23,7 +23,7 @@ async function erasedLog() {
   return { fs, wal }
 }
 
-const refresh = (follower: WalReader<string>) =>
+const refresh = (follower: WalFollower<string>) =>
   (internalsOf(follower)!.log as { refresh?(): Promise<void> }).refresh!()
 
 describe('reading erased entries', () => {
@@ -159,7 +159,7 @@ describe('a follower', () => {
     await expect(indexesOf(follower, { from: 1 })).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
   })
 
-  it.each<[string, (follower: WalReader<string>) => Promise<unknown>, unknown]>([
+  it.each<[string, (follower: WalFollower<string>) => Promise<unknown>, unknown]>([
     ['replay()', follower => indexesOf(follower), [1, 2]],
     ['get()', async follower => (await follower.get(2)).data, 'copied'],
     ['a key read', follower => indexesOf(follower, { key: 'kept' }), [1, 2]],

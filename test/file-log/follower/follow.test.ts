@@ -1,6 +1,6 @@
 import { beforeEach, describe, expect, it, vi } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
-import type { Encoding, FollowOptions, Wal, WalOptions, WalReader } from '../../../src/index.js'
+import type { Encoding, FollowOptions, Wal, WalFollower, WalOptions } from '../../../src/index.js'
 import { bytes, followWal, json, structured, text } from '../../../src/index.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
 import { turns, until, walError } from '../../helpers/waiting.js'
@@ -14,7 +14,7 @@ let format: WalOptions['format'] = 'binary'
 const write = async (fs: SimulatedFileSystem, options: WalOptions = {}): Promise<Writer> =>
   track(await openLog(fs, { format, ...options }))
 
-async function follow(fs: SimulatedFileSystem, options: FollowOptions = {}): Promise<WalReader<string>> {
+async function follow(fs: SimulatedFileSystem, options: FollowOptions = {}): Promise<WalFollower<string>> {
   const wal = await followWal('/log', { encoding: text(), fileSystem: fs, pollIntervalMs: 5, ...options })
   track(wal)
   return wal
@@ -28,14 +28,14 @@ async function fill(wal: Writer, count: number, rotateEvery = 3): Promise<void> 
 }
 
 const expected = (from: number, to: number) => Array.from({ length: to - from + 1 }, (_, i) => `entry ${from + i}`)
-const replayAll = async (wal: WalReader<string>) => {
+const replayAll = async (wal: WalFollower<string>) => {
   const data: string[] = []
   for await (const entry of wal.replay()) data.push(entry.data)
   return data
 }
 
 /** Collects the entries of a tail in the background. */
-function collect(wal: WalReader<string>, options: Parameters<WalReader<string>['tail']>[0] = {}) {
+function collect(wal: WalFollower<string>, options: Parameters<WalFollower<string>['tail']>[0] = {}) {
   const seen: string[] = []
   const indexes: number[] = []
   const cursor = wal.tail(options as object)
@@ -284,7 +284,7 @@ describe.each(['ndjson', 'binary'] as const)('a follower of a log in %s', tested
       const fs = new SimulatedFileSystem()
       const wal = track(await openLog(fs, { encoding, format }))
       await wal.append(data)
-      const follower: WalReader<unknown> = await followWal('/log', { encoding: 'stored', fileSystem: fs })
+      const follower: WalFollower<unknown> = await followWal('/log', { encoding: 'stored', fileSystem: fs })
       track(follower)
       expect((await follower.get(1)).data).toEqual(read)
     },

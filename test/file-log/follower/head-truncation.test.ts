@@ -4,7 +4,7 @@ import { SimulatedFileSystem, type SimulatedOperation } from '../../../src/exten
 import type { FileLog } from '../../../src/file-log/file-log.js'
 import { follow } from '../../../src/file-log/follow.js'
 import type { FileSystem } from '../../../src/file-system/types.js'
-import { text, type WalReader } from '../../../src/index.js'
+import { text, type WalFollower } from '../../../src/index.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'
 import { turns } from '../../helpers/waiting.js'
@@ -45,7 +45,7 @@ async function followKey() {
   return { wal, follower: track(follower), log, disk, restartKey }
 }
 
-async function expectNoSkip(follower: WalReader<unknown>): Promise<void> {
+async function expectNoSkip(follower: WalFollower<unknown>): Promise<void> {
   const { firstIndex: from, lastIndex } = follower
   const expected = [1, 2, 4].filter(index => index >= from && index <= lastIndex)
   for (const reverse of [false, true]) {

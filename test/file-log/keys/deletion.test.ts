@@ -5,7 +5,7 @@ import { copyWal, repairWal } from '../../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import type { FileLog } from '../../../src/file-log/file-log.js'
 import { findDeletedEntries } from '../../../src/file-log/reading/deletion-search.js'
-import { followWal, text, type Wal, type WalReader } from '../../../src/index.js'
+import { followWal, text, type Wal, type WalFollower } from '../../../src/index.js'
 import { ArchiveFixture, shippedLog } from '../../extensions/ship/fixture.js'
 import { directory, openLog } from '../../helpers/open-log.js'
 import { walError } from '../../helpers/waiting.js'
@@ -29,7 +29,7 @@ async function writeDeletions(wal: Wal<string>): Promise<void> {
   await wal.rotate()
 }
 
-async function expectDeletions(wal: WalReader<string>): Promise<void> {
+async function expectDeletions(wal: WalFollower<string>): Promise<void> {
   expect([await versionsOf(wal), await versionsOf(wal, { key: 'b' })]).toEqual([[], [2, 3]])
   expect([await wal.versions('a'), await wal.keys().toArray()]).toEqual([{ first: 4, last: 3 }, ['b', 'c']])
 }

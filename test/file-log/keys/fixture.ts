@@ -1,5 +1,5 @@
 import { expect } from 'vitest'
-import type { Wal, WalReader } from '../../../src/core/types/log.js'
+import type { Wal, WalFollower } from '../../../src/core/types/log.js'
 
 export const FORMATS = ['binary', 'ndjson'] as const
 
@@ -17,12 +17,12 @@ export async function writeHistory(wal: Wal<string>): Promise<void> {
   await wal.deleteProducer('deleted')
 }
 
-export async function sequences(wal: WalReader<unknown>): Promise<Record<string, number>> {
+export async function sequences(wal: WalFollower<unknown>): Promise<Record<string, number>> {
   return Object.fromEntries((await wal.producers()).map(({ id, sequence }) => [id, Number(sequence)]))
 }
 
 /** Checks every answer of the key index against a full scan. */
-export async function expectIndexMatchesScan(wal: WalReader<string>): Promise<void> {
+export async function expectIndexMatchesScan(wal: WalFollower<string>): Promise<void> {
   const entries = await wal.replay({ skipGaps: true }).toArray()
   const keys = [...new Set(entries.flatMap(({ key }) => key ?? []))].sort()
   for (const key of new Set([...keys, 'odd', 'even', 'absent'])) {

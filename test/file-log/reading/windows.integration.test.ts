@@ -4,7 +4,7 @@ import { BinaryFormat } from '../../../src/codec/binary/binary.js'
 import type { ScanState } from '../../../src/codec/bytes/memory.js'
 import { resize, sizes } from '../../../src/core/tuning.js'
 import type { Entry } from '../../../src/core/types/entries.js'
-import type { WalReader } from '../../../src/core/types/log.js'
+import type { WalFollower } from '../../../src/core/types/log.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal } from '../../../src/index.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
@@ -143,7 +143,7 @@ describe('a cursor fails with WAL_INTERNAL if a scan returns', () => {
     })
   }
 
-  const read = async (log: WalReader<Buffer>) => {
+  const read = async (log: WalFollower<Buffer>) => {
     const seen: number[] = []
     const error = await (async () => {
       for await (const { index } of log.replay()) seen.push(index)

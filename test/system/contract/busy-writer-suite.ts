@@ -4,7 +4,7 @@ import { pipeline } from 'node:stream/promises'
 import { lastValueFrom, of, take, toArray } from 'rxjs'
 import { describe, expect, test } from 'vitest'
 import type { Entry } from '../../../src/core/types/entries.js'
-import type { Wal, WalReader } from '../../../src/core/types/log.js'
+import type { Wal, WalFollower } from '../../../src/core/types/log.js'
 import type { WalOptions } from '../../../src/core/types/opening.js'
 import { copyWal } from '../../../src/extensions/admin/index.js'
 import { openMemoryWal } from '../../../src/extensions/testing/index.js'
@@ -53,7 +53,7 @@ export function busyWriterSuite(createFixture: () => SimulatedFixture): void {
   }
 
   /** Runs a test of the read API on the writer, and again on a follower. */
-  function testReaders(title: string, read: (log: WalReader<string>, wal: Wal<string>) => Promise<unknown>): void {
+  function testReaders(title: string, read: (log: WalFollower<string>, wal: Wal<string>) => Promise<unknown>): void {
     testWhileBusy(title, wal => read(wal, wal))
     testWhileBusy(`follower: ${title}`, async (wal, _, fixture) => {
       const follower = await fixture.follow()

@@ -3,7 +3,7 @@ import { join } from 'node:path'
 import { onTestFinished, test } from 'vitest'
 import { text } from '../../../src/codec/encodings/encoding.js'
 import type { Encoding, Entry } from '../../../src/core/types/entries.js'
-import type { Wal, WalReader } from '../../../src/core/types/log.js'
+import type { Wal, WalFollower } from '../../../src/core/types/log.js'
 import type { Chunk, Cursor } from '../../../src/core/types/reading.js'
 import { DiskSwitch } from '../../../src/extensions/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
@@ -32,7 +32,7 @@ export interface SimulatedFixture extends Fixture {
   /** Sets the outcome of subsequent segment writes. */
   setDisk(state: 'ok' | 'held' | 'full' | 'broken'): void
   /** Opens a follower with the system clock. The caller closes it. */
-  follow(): Promise<WalReader<string>>
+  follow(): Promise<WalFollower<string>>
 }
 
 /** Creates empty storage for each test. `hasFiles` is false for a backend without segment files, such as JetStream. */

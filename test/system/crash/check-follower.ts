@@ -1,6 +1,6 @@
 import { text } from '../../../src/codec/encodings/encoding.js'
 import type { Encoding } from '../../../src/core/types/entries.js'
-import type { WalReader } from '../../../src/core/types/log.js'
+import type { WalFollower } from '../../../src/core/types/log.js'
 import { follow } from '../../../src/file-log/follow.js'
 import { ImmediateClock } from '../../helpers/immediate-clock.js'
 import { DIRECTORY, type Harness } from './harness.js'
@@ -16,7 +16,7 @@ export async function checkFollower({ fs, oracle }: Harness): Promise<void> {
   const expected = entries.filter(({ index, erased }) => index >= from && !erased)
   let next = 0
   try {
-    for await (const { index, data } of (wal as WalReader<string>).replay()) {
+    for await (const { index, data } of (wal as WalFollower<string>).replay()) {
       const entry = expected[next++]
       if (entry?.index !== index || entry.data !== data)
         throw new Violation(`a follower read entry ${index}, expected ${entry?.index ?? 'none'}`)

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict'
 import { isErased } from '../../../src/core/erased.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import type { Entry } from '../../../src/core/types/entries.js'
-import type { WalReader } from '../../../src/core/types/log.js'
+import type { WalFollower } from '../../../src/core/types/log.js'
 import { deletedEntries, firstVersionOf, type LogState, type ModelEntry } from './oracle.js'
 
 /** The keys that workloads and fuzzer programs use. */
@@ -36,7 +36,7 @@ export function toModelEntry({
 }
 
 /** Reads the entries and producers of an idle log, and checks that its key index agrees with the entries. */
-export async function readState(wal: WalReader<string>): Promise<LogState> {
+export async function readState(wal: WalFollower<string>): Promise<LogState> {
   const { firstIndex, status } = wal
   try {
     const { compactedIndex = 0 } = internalsOf(wal)!.log as { compactedIndex?: number }
@@ -56,7 +56,7 @@ export async function readState(wal: WalReader<string>): Promise<LogState> {
 }
 
 /** The entries of a replay, and a stub for each index that it skips. */
-async function readEntries(wal: WalReader<string>): Promise<ModelEntry[]> {
+async function readEntries(wal: WalFollower<string>): Promise<ModelEntry[]> {
   const count = wal.committedIndex - wal.firstIndex + 1
   const replayed = await wal.replay().toArray()
   if (replayed.length >= count) return replayed.map(toModelEntry)
@@ -79,7 +79,7 @@ export function batchChecksumOf({ id, sequence }: { id: string; sequence: bigint
 }
 
 /** Checks that each sequence has kept its own checksum, and that an empty batch has none. */
-export async function checkBatchChecksums(wal: WalReader<string>): Promise<void> {
+export async function checkBatchChecksums(wal: WalFollower<string>): Promise<void> {
   const { log } = internalsOf(wal)!
   const states = await log.keyIndex.query(() => [...log.keyIndex.producersAt(log.committedIndex).values()])
   for (const state of states) {
@@ -93,7 +93,7 @@ export async function checkBatchChecksums(wal: WalReader<string>): Promise<void>
   }
 }
 
-async function checkKeyIndex(wal: WalReader<string>, entries: readonly ModelEntry[]): Promise<void> {
+async function checkKeyIndex(wal: WalFollower<string>, entries: readonly ModelEntry[]): Promise<void> {
   const isLive = ({ key, version }: ModelEntry) => version! >= firstVersionOf(entries, key)
   const newest = new Map(entries.flatMap(entry => (entry.key === undefined ? [] : [[entry.key, entry]])))
   assert.deepEqual(await wal.keys().toArray(), [...newest.keys()].filter(key => isLive(newest.get(key)!)).sort())

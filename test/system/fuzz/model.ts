@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import type { Entry } from '../../../src/core/types/entries.js'
-import type { WalReader } from '../../../src/core/types/log.js'
+import type { WalFollower } from '../../../src/core/types/log.js'
 import {
   type Change,
   deletedEntries,
@@ -220,13 +220,13 @@ export class Model {
   }
 
   /** Checks that a log with no pending changes matches the model. */
-  async checkLog(wal: WalReader<string>): Promise<void> {
+  async checkLog(wal: WalFollower<string>): Promise<void> {
     new Oracle(this.oracle.current, this.oracle.headMayAdvance).recover(await readState(wal))
     assert.deepEqual([wal.lastIndex, wal.committedIndex], [this.lastIndex, this.lastIndex])
   }
 
   /** Checks a copy of `wal`. It omits deleted entries, except for the deletion that hides them. */
-  async checkCopy(copy: WalReader<string>, wal: WalReader<string>): Promise<void> {
+  async checkCopy(copy: WalFollower<string>, wal: WalFollower<string>): Promise<void> {
     await this.checkLog(wal)
     const { entries } = await readState(wal)
     const kept = entries.filter(entry => {

@@ -1,6 +1,6 @@
 // Compiled by types.mjs with each compiler version and module resolution mode.
 
-import type { AppendOptions, Cursor, Entry, EntryStream, ReadOptions, Wal, WalOptions, WalReader } from 'walrus-wal'
+import type { AppendOptions, Cursor, Entry, EntryStream, ReadOptions, Wal, WalFollower, WalOptions } from 'walrus-wal'
 import { bytes, followWal, json, lines, openWal, WalError } from 'walrus-wal'
 import { verifyWal } from 'walrus-wal/admin'
 import { SimulatedFileSystem } from 'walrus-wal/testing'
@@ -27,7 +27,7 @@ export async function use(directory: string): Promise<string> {
   wal.on('commit', ({ lastIndex }) => lastIndex.toFixed())
   const consumer = wal.consumer('mail')
   await consumer.run(entries => entries.length)
-  const reader: WalReader<Order> = await followWal(directory, { encoding: json<Order>() })
+  const reader: WalFollower<Order> = await followWal(directory, { encoding: json<Order>() })
   const report = await verifyWal(directory, { fileSystem: new SimulatedFileSystem() })
   await reader.close()
   return entry.data.id + String(report.ok) + String(bytes().name) + String(lines().readable)

@@ -8,7 +8,7 @@
  * far it had committed at the call, and how far it had deleted at a delivery. Callers check both against their models.
  */
 import { internalsOf } from '../../../src/core/internals.js'
-import type { ReadableWal, WalError, WalReader } from '../../../src/index.js'
+import type { ReadableWal, WalError, WalFollower } from '../../../src/index.js'
 import type { Random } from '../simulation/random.js'
 import { consumerIn, type Delivered, type Request, viewIn, WAY_NAMES, WAYS, type WayName } from './ways.js'
 
@@ -43,7 +43,7 @@ export interface ReadPlan {
 }
 
 /** The current indexes of the log. A shared log does not show them itself. */
-type Bounds = Pick<WalReader<unknown>, 'firstIndex' | 'committedIndex'>
+type Bounds = Pick<WalFollower<unknown>, 'firstIndex' | 'committedIndex'>
 
 export interface Pace {
   ready?: Promise<unknown> | undefined

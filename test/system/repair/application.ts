@@ -13,8 +13,8 @@ import {
   openWal,
   readModel,
   type Wal,
+  type WalFollower,
   type WalOptions,
-  type WalReader,
 } from '../../../src/index.js'
 
 /** `id` and `end` locate the entry in its segment. A deletion has neither. */
@@ -66,7 +66,7 @@ export function openView(wal: Wal<Item>, path: string, { skipGaps = false } = {}
 }
 
 /** Delivers up to the log's end, stores the checkpoint, and returns the indexes. */
-export async function consume(wal: WalReader<Item>, name: string, options?: ConsumerOptions): Promise<number[]> {
+export async function consume(wal: WalFollower<Item>, name: string, options?: ConsumerOptions): Promise<number[]> {
   const consumer = wal.consumer(name, options)
   const { lastIndex } = wal
   const indexes: number[] = []

@@ -2,7 +2,7 @@
 import { Subject } from 'rxjs'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { follow } from '../../../src/file-log/follow.js'
-import { text, type Wal, type WalError, type WalReader } from '../../../src/index.js'
+import { text, type Wal, type WalError, type WalFollower } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
@@ -49,7 +49,7 @@ export async function createTemplate(): Promise<void> {
 
 export class Scene {
   wal!: Wal<string>
-  follower: WalReader<string> | undefined
+  follower: WalFollower<string> | undefined
   readonly options: LogOptions
   readonly disk: Disk
   readonly oracle: Oracle
@@ -72,7 +72,7 @@ export class Scene {
   hasLostLock = false
   isClosing = false
   /** The status of the writer and the follower at their first close(). */
-  readonly #statusAtClose = new Map<WalReader<string>, string>()
+  readonly #statusAtClose = new Map<WalFollower<string>, string>()
   #hasFollowerSeenCut = false
   #lastId = STORED.length
 
@@ -97,7 +97,7 @@ export class Scene {
 
   async #follow(): Promise<void> {
     const options = { fileSystem: this.disk.fs, encoding: text(), logger: this.logging.logger }
-    this.follower = (await follow('/log', options, this.clock)).wal as WalReader<string>
+    this.follower = (await follow('/log', options, this.clock)).wal as WalFollower<string>
     this.follower.on('truncate', ({ side }) => (this.#hasFollowerSeenCut ||= side !== 'before'))
   }
 
@@ -117,7 +117,7 @@ export class Scene {
   }
 
   /** Like `upTo()`, but a follower may still show the entries that a truncation has replaced. */
-  shownBy(log: WalReader<string>, index = log.committedIndex): Write[] {
+  shownBy(log: WalFollower<string>, index = log.committedIndex): Write[] {
     const isCurrent = log === this.wal || (this.#hasFollowerSeenCut && this.oracle.cuts.size === 1)
     return this.upTo(isCurrent ? index : Math.min(index, this.oracle.lastUncutIndex))
   }
@@ -126,7 +126,7 @@ export class Scene {
     return this.upTo(Infinity).at(-1)!
   }
 
-  hasFailedBeforeClose(log: WalReader<string>): boolean {
+  hasFailedBeforeClose(log: WalFollower<string>): boolean {
     return this.#statusAtClose.get(log) === 'failed'
   }
 

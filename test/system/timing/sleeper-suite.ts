@@ -3,7 +3,7 @@ import { restoreWal } from '../../../src/extensions/ship/index.js'
 import { startShipper } from '../../../src/extensions/ship/shipper.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { follow } from '../../../src/file-log/follow.js'
-import { type Cursor, text, type Wal, type WalReader } from '../../../src/index.js'
+import { type Cursor, text, type Wal, type WalFollower } from '../../../src/index.js'
 import { MemoryStore } from '../../extensions/ship/memory-store.js'
 import { openLog } from '../../helpers/open-log.js'
 import { range } from '../contract/fixture.js'
@@ -68,7 +68,7 @@ class Writer {
     const { logger, inlineIo } = options
     const followOptions = { fileSystem: fs, encoding: text(), logger, inlineIo, pollIntervalMs: NEVER_MS }
     const { wal, log } = await follow('/log', followOptions, clock)
-    return { wal: wal as WalReader<string>, poll: () => log.refresh() }
+    return { wal: wal as WalFollower<string>, poll: () => log.refresh() }
   }
 }
 
@@ -97,7 +97,7 @@ const NAMES = namesOf(OPERATIONS)
 type Steps = (typeof NAMES)[number][]
 
 /** All that a reader can learn about the log as it is now. */
-async function contentsOf(wal: WalReader<string>) {
+async function contentsOf(wal: WalFollower<string>) {
   const { firstIndex, lastIndex } = wal
   const keys = await wal.keys().toArray()
   return {
@@ -112,7 +112,7 @@ async function contentsOf(wal: WalReader<string>) {
 }
 
 /** Tails that have delivered 1 to LENGTH entries. */
-function openTails(wal: WalReader<string>): Promise<Cursor<string>[]> {
+function openTails(wal: WalFollower<string>): Promise<Cursor<string>[]> {
   return Promise.all(
     range(1, LENGTH).map(async delivered => {
       const tail = wal.tail({ from: 1, chunkMaxEntries: delivered % 2 === 0 ? 1 : LENGTH })
@@ -199,7 +199,7 @@ const SHIPPERS = {
   string,
   (
     writer: Writer,
-    ship: (wal: WalReader<string>) => ReturnType<typeof startShipper>,
+    ship: (wal: WalFollower<string>) => ReturnType<typeof startShipper>,
   ) => Promise<{ afterStep?: () => Promise<void>; wake: () => Promise<void> }>
 >
 
@@ -207,7 +207,7 @@ async function checkShipper(kind: keyof typeof SHIPPERS, steps: Steps): Promise<
   const writer = await new Writer().start()
   const { clock, options } = writer.stage
   const store = new MemoryStore()
-  const ship = (wal: WalReader<string>) => startShipper(wal, store, { intervalMs: NEVER_MS }, { clock })
+  const ship = (wal: WalFollower<string>) => startShipper(wal, store, { intervalMs: NEVER_MS }, { clock })
   const tick = () => clock.advance(1)
   const shipper = await settles(
     'the start',

@@ -1,8 +1,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { canAppend, internalsOf } from '../../../core/internals.js'
 import type { DropInfo, WalEvents } from '../../../core/types/events.js'
-import type { WalReader } from '../../../core/types/log.js'
-import { checkArgument, rules } from '../../../core/validate.js'
+import type { WalBase } from '../../../core/types/log.js'
 import { METRICS, type MetricName } from './list.js'
 
 export interface MetricSink {
@@ -11,8 +10,7 @@ export interface MetricSink {
 }
 
 /** Updates histograms and counters from the log's events. Returns a function that unsubscribes. */
-export function recordEvents(wal: WalReader<unknown>, { observe, count }: MetricSink): () => void {
-  checkArgument('exportTo()', 'wal', wal, rules.localLog)
+export function recordEvents(wal: WalBase<unknown>, { observe, count }: MetricSink): () => void {
   for (const { name, kind, isSampled } of METRICS) if (kind === 'counter' && !isSampled) count(name, 0)
   const onCommit = ({ firstIndex, lastIndex, bytes, durationMs }: WalEvents['commit'][0]) => {
     const entries = lastIndex - firstIndex + 1

@@ -1,5 +1,6 @@
 import type { BatchObservableCallback, Counter, Histogram, Meter, Observable } from '@opentelemetry/api'
-import type { WalReader } from '../../../core/types/log.js'
+import type { WalBase } from '../../../core/types/log.js'
+import { checkArgument, rules } from '../../../core/validate.js'
 import { recordEvents } from './events.js'
 import { type GaugeSample, readGauges } from './gauges.js'
 import { METRICS, type MetricName } from './list.js'
@@ -14,7 +15,8 @@ const CONDITION = /_(status|state|lag|held|stalled|pending|unconfirmed)/
  * @returns A function that stops recording. The OpenTelemetry API cannot delete series, so a reader with cumulative
  * temporality keeps the last values, with state and lag gauges set to 0.
  */
-export function exportTo(wal: WalReader<unknown>, meter: Meter): () => void {
+export function exportToOpenTelemetry(wal: WalBase<unknown>, meter: Meter): () => void {
+  checkArgument('exportToOpenTelemetry()', 'wal', wal, rules.localLog)
   const log = wal.directory
   const histograms = new Map<MetricName, Histogram>()
   const counters = new Map<MetricName, Counter>()

@@ -1,4 +1,5 @@
-import type { WalReader } from '../../../core/types/log.js'
+import type { WalBase } from '../../../core/types/log.js'
+import { checkArgument, rules } from '../../../core/validate.js'
 import { recordEvents } from './events.js'
 import { readGauges } from './gauges.js'
 import { METRICS, type MetricDefinition, type MetricName } from './list.js'
@@ -42,7 +43,7 @@ export interface PrometheusRegistry {
 /** The metrics of one registry and the logs exported to it. */
 interface Exporter {
   readonly metrics: ReadonlyMap<MetricName, Histogram | Counter | Gauge>
-  readonly logs: Set<WalReader<unknown>>
+  readonly logs: Set<WalBase<unknown>>
 }
 
 /** Shared between copies of this package, because a registry accepts each metric name only once. */
@@ -54,9 +55,14 @@ const EXPORTER: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.exporter'
  *
  * @returns A function that stops the export and removes the log's series.
  *
- * @example const stop = exportTo(wal, promClient.register, promClient)
+ * @example const stop = exportToPrometheus(wal, promClient.register, promClient)
  */
-export function exportTo(wal: WalReader<unknown>, registry: PrometheusRegistry, client: PrometheusClient): () => void {
+export function exportToPrometheus(
+  wal: WalBase<unknown>,
+  registry: PrometheusRegistry,
+  client: PrometheusClient,
+): () => void {
+  checkArgument('exportToPrometheus()', 'wal', wal, rules.localLog)
   const exporter = getExporter(registry, client)
   const log = wal.directory
   const { metrics } = exporter
@@ -88,7 +94,7 @@ function getExporter(register: PrometheusRegistry & { [EXPORTER]?: Exporter }, c
 
 function newExporter(register: PrometheusRegistry, client: PrometheusClient): Exporter {
   const metrics = new Map<MetricName, Histogram | Counter | Gauge>()
-  const exporter = { metrics, logs: new Set<WalReader<unknown>>() }
+  const exporter = { metrics, logs: new Set<WalBase<unknown>>() }
   for (const definition of METRICS) {
     const metric = newMetric(definition, client, () => collect(definition.name, exporter))
     register.registerMetric(metric as never)

@@ -1,5 +1,5 @@
 // A reader claims that each entry it gets is stored. If it ends without an error, it also claims to have missed none.
-import type { Entry, Wal, WalReader } from '../../../../src/index.js'
+import type { Entry, Wal, WalFollower } from '../../../../src/index.js'
 import { turns } from '../determinism.js'
 import { Violation } from '../violation.js'
 import type { Ledger } from './ledger.js'
@@ -7,7 +7,7 @@ import { KEYS, textOf, type Value, type World } from './world.js'
 
 export interface Read {
   /** The writer itself, or a follower. */
-  log: WalReader<Value>
+  log: WalFollower<Value>
   way: 'tail' | 'replay' | 'reverse'
 }
 

@@ -1,6 +1,6 @@
 import { corruptionReasons } from '../../../../src/api/health.js'
 import { WalError } from '../../../../src/core/errors.js'
-import type { WalReader } from '../../../../src/core/types/log.js'
+import type { WalFollower } from '../../../../src/core/types/log.js'
 import type { Finding } from '../../../../src/core/types/reports.js'
 import { inspectWal } from '../../../../src/extensions/admin/inspect.js'
 import { SimulatedFileSystem } from '../../../../src/extensions/testing/simulated.js'
@@ -70,7 +70,7 @@ async function attempt(tool: string, work: () => Promise<number | void>): Promis
   }
 }
 
-async function readAll(wal: WalReader<string>, known: ReadonlySet<string>, onEnd?: () => void): Promise<number> {
+async function readAll(wal: WalFollower<string>, known: ReadonlySet<string>, onEnd?: () => void): Promise<number> {
   let entries = 0
   try {
     let next = wal.firstIndex
@@ -89,7 +89,7 @@ async function readAll(wal: WalReader<string>, known: ReadonlySet<string>, onEnd
 
 async function readFollower(fs: SimulatedFileSystem, known: ReadonlySet<string>): Promise<number> {
   const { wal } = await follow(DIRECTORY, { encoding: encoding(), fileSystem: fs }, new ImmediateClock())
-  return readAll(wal as WalReader<string>, known)
+  return readAll(wal as WalFollower<string>, known)
 }
 
 /** Returns the findings, or undefined if the format version is unsupported. */

@@ -1,11 +1,11 @@
 // Consumers, views and snapshots: whatever stores a position in the log.
-import { project, snapshotStore, type WalConsumer, type WalReader } from '../../../../src/index.js'
+import { project, snapshotStore, type WalConsumer, type WalFollower } from '../../../../src/index.js'
 import { check } from '../oracle.js'
 import type { Scene } from '../scene.js'
 import { Delivery } from './reader.js'
 import { apart, type Calls, type Rows, together, waitsFor } from './row.js'
 
-type Reader = WalReader<string>
+type Reader = WalFollower<string>
 
 interface Running {
   consumer: WalConsumer<string>

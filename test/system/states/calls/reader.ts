@@ -1,13 +1,13 @@
 // Every way to read, on a writer and on a follower.
 import type { Readable } from 'node:stream'
-import { health, type ReplayOptions, type WalError, type WalReader } from '../../../../src/index.js'
+import { health, type ReplayOptions, type WalError, type WalFollower } from '../../../../src/index.js'
 import { observe } from '../../../../src/streams/rxjs/index.js'
 import { check, type Write } from '../oracle.js'
 import { idOf } from '../recover.js'
 import type { Scene } from '../scene.js'
 import { type Calls, type Row, type Rows, startRows, together, waitsFor } from './row.js'
 
-type Reader = WalReader<string>
+type Reader = WalFollower<string>
 type Seen = { index: number; data: string }
 type Request = Pick<ReplayOptions, 'key' | 'keyPrefix' | 'reverse' | 'chunkMaxEntries'> & { from?: 'start' | 3 }
 

@@ -1,5 +1,5 @@
 // Tails and replays start at any moment. Each delivers every entry from its start on, or fails for a reason.
-import type { WalReader } from '../../../../../src/index.js'
+import type { WalFollower } from '../../../../../src/index.js'
 import { type History, type Pace, planRead, Reading, type ReadPlan } from '../../../readers/reading.js'
 import { Random } from '../../random.js'
 import { after, clock, MINUTE, SECOND, sleep } from '../../time.js'
@@ -38,7 +38,12 @@ function startReader(service: Service, random: Random): void {
 }
 
 /** Resolves when the read has ended and is judged. */
-export async function checkRead(service: Service, log: WalReader<Payload>, plan: ReadPlan, pace?: Pace): Promise<void> {
+export async function checkRead(
+  service: Service,
+  log: WalFollower<Payload>,
+  plan: ReadPlan,
+  pace?: Pace,
+): Promise<void> {
   const { run, life, model } = service
   const operation = { name: 'read', startedAt: clock.now, expected: ['WAL_TRUNCATED'] }
   const history = historyOf(service)
