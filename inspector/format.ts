@@ -40,16 +40,3 @@ export function parseTime(text: string): number {
   if (date === undefined) return Number.NaN
   return Date.parse(`${date}T${time}${offset ?? (preferences.zone === 'UTC' ? 'Z' : '')}`)
 }
-
-const DURATION_UNITS: [number, string][] = [
-  [86_400 * 365, 'year'],
-  [86_400, 'day'],
-  [3600, 'hour'],
-  [60, 'minute'],
-  [1, 'second'],
-]
-
-export function formatDuration(seconds: number): string {
-  const [size, name] = DURATION_UNITS.find(([unit]) => seconds >= unit) ?? [1, 'second']
-  return plural(Math.round(seconds / size), name)
-}

@@ -32,6 +32,7 @@ function hashInputs(root) {
   const folder = join(root, 'inspector')
   const files = readdirSync(folder, { recursive: true, withFileTypes: true }).filter(entry => entry.isFile())
   for (const path of files.map(file => join(file.parentPath, file.name)).sort()) hash.update(readFileSync(path))
+  hash.update(readFileSync(join(root, 'src/util/duration.ts')))
   for (const name of LIBRARIES) hash.update(readFileSync(join(root, 'node_modules', name, 'package.json')))
   return hash.digest('hex')
 }

@@ -1,5 +1,6 @@
+import { formatDuration } from '../../src/util/duration.js'
 import { Facts } from '../components.jsx'
-import { formatBytes, formatCount, formatDuration, formatTime } from '../format.js'
+import { formatBytes, formatCount, formatTime } from '../format.js'
 import { Plot } from '../plot.jsx'
 import type { State, ViewProps } from '../types.js'
 

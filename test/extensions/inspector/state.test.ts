@@ -40,6 +40,19 @@ it('accepts the retention options of the log, and rejects others', async () => {
   expect(() => inspectorFor(wal, { retention: { archive: true } as never })).toThrow("'retention.archive'")
 })
 
+it("shows the age of a consumer's oldest unprocessed entry, also from another process", async () => {
+  const { wal, external } = await writerAndFollower()
+  await wal.consumer('done').checkpoint(2)
+  await wal.consumer('stuck').checkpoint(1)
+  for (const read of [client(wal), external]) {
+    const before = Date.now()
+    const [done, stuck] = ((await read()) as { consumers: { lagMs?: number }[] }).consumers
+    expect(done).not.toHaveProperty('lagMs')
+    expect(stuck!.lagMs).toBeGreaterThanOrEqual(before - 2000)
+    expect(stuck!.lagMs).toBeLessThanOrEqual(Date.now() - 2000)
+  }
+})
+
 it('shows the size of a compressed segment and forecasts with it', async () => {
   const fileSystem = new SimulatedFileSystem()
   const wal = track(await openLog(fileSystem))
