@@ -123,12 +123,12 @@ export interface Encoding<In, Out = In> {
 export type EntryMetadata = Omit<Entry<unknown>, 'data'>
 
 /** The subset of Standard Schema v1 that `json()` uses. Zod, Valibot and ArkType implement it. */
-export interface StandardSchema<T> {
+export interface StandardSchema<T, Out = unknown> {
   readonly '~standard': {
     readonly version: 1
     readonly vendor: string
     /** Must validate synchronously. Any transformed output is ignored. */
     readonly validate: (value: unknown) => unknown
-    readonly types?: { readonly input: T; readonly output: unknown } | undefined
+    readonly types?: { readonly input: T; readonly output: Out } | undefined
   }
 }
