@@ -26,6 +26,8 @@ jobs:
           package-manager-cache: false
       - name: Check that the tag names this version
         run: test "$GITHUB_REF_NAME" = "v$(node -p 'require("./package.json").version')"
+      # npm runs no prepublishOnly script for a tarball.
+      - run: node scripts/check-release.mjs
       # npm rejects a provenance statement unless package.json names the repository that built it.
       - run: npm pkg set repository.type=git "repository.url=git+$GITHUB_SERVER_URL/$GITHUB_REPOSITORY.git"
       - run: npm ci --ignore-scripts
@@ -57,5 +59,11 @@ jobs:
           path: tarball
       - name: Publish a prerelease as "next", and any other version as "latest"
         run: |
+          version=${GITHUB_REF_NAME#v}
+          # The first version is published by hand, before its tag is pushed.
+          if [[ $(npm view "walrus-wal@$version" version 2>/dev/null) == "$version" ]]; then
+            echo "::notice::Version $version is already on npm, so this run has published nothing."
+            exit 0
+          fi
           if [[ $GITHUB_REF_NAME == *-* ]]; then tag=next; else tag=latest; fi
-          npm publish "./tarball/walrus-wal-${GITHUB_REF_NAME#v}.tgz" --ignore-scripts --provenance --tag "$tag"
+          npm publish "./tarball/walrus-wal-$version.tgz" --ignore-scripts --provenance --tag "$tag"

@@ -1,6 +1,9 @@
-import { existsSync, readFileSync } from 'node:fs'
+import { cpSync, existsSync, readFileSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
+import { workingDirectory } from '../../examples/harness.js'
 import { assertBuildIsFresh, fromRoot } from '../../helpers/project.js'
+import { spawnSync } from '../../helpers/sync-process.js'
 
 const manifest = JSON.parse(readFileSync(fromRoot('package.json'), 'utf8'))
 
@@ -28,6 +31,27 @@ describe('package.json', () => {
   it("pins koffi's binaries to one version, because koffi does not document their direct use", () => {
     expect([...new Set(Object.values(manifest.optionalDependencies))]).toEqual([expect.stringMatching(/^[\d.]+$/)])
   })
+
+  it.each([
+    { repository: undefined, readme: 'Install it.', status: 1, printed: 'no "repository" field' },
+    {
+      repository: 'example/walrus',
+      readme: 'It is not on\nnpm yet.',
+      status: 1,
+      printed: 'Update its Install section',
+    },
+    { repository: 'example/walrus', readme: 'Install it.', status: 0, printed: '' },
+  ])(
+    'checks the repository $repository and the README $readme before publishing',
+    ({ repository, readme, status, printed }) => {
+      const cwd = workingDirectory()
+      cpSync(fromRoot('scripts/check-release.mjs'), join(cwd, 'scripts/check-release.mjs'))
+      writeFileSync(join(cwd, 'package.json'), JSON.stringify({ ...manifest, repository }))
+      writeFileSync(join(cwd, 'README.md'), readme)
+      const result = spawnSync('npm', ['run', 'prepublishOnly'], { cwd, encoding: 'utf8' })
+      expect(result).toMatchObject({ status, stderr: expect.stringContaining(printed) })
+    },
+  )
 
   it('has no install scripts', () => {
     expect(Object.keys(manifest.scripts)).not.toContain('prepare')
