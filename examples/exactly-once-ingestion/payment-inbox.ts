@@ -2,7 +2,7 @@
 import { json, openWal, type Wal, WalError } from 'walrus-wal'
 import { z } from 'zod'
 
-const schema = z.looseObject({ id: z.string(), cents: z.int() })
+const schema = z.strictObject({ id: z.string(), cents: z.int() })
 type Payment = z.infer<typeof schema>
 
 // No retention: a duplicate is detected only while the original is in the log.

@@ -33,7 +33,7 @@ const service = await shareWal('shared-reservations', {
           await service.call('release', key!, data.expiresAt)
         }
       },
-      { onError: 'retry', signal },
+      { onError: 'retry', chunkMaxEntries: 1, signal },
     )
   },
 })

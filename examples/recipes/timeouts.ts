@@ -51,7 +51,7 @@ const running = timeouts.run(
       await release(key!, data.expiresAt)
     }
   },
-  { onError: 'retry' },
+  { onError: 'retry', chunkMaxEntries: 1 },
 )
 running.catch(error => console.error('timeouts stopped:', error))
 

@@ -15,14 +15,17 @@ propagation.inject(request, headers)
 const index = await wal.append({ payment: 1 }, { headers })
 
 const billing = wal.consumer('billing')
-const running = billing.run(entries => {
-  for (const entry of entries) {
-    const parent = propagation.extract(context.active(), entry.headers ?? {})
-    const span = trace.getTracer('billing').startSpan('bill', {}, parent)
-    console.log(span.spanContext().traceId) // 5c1f0e2a9b7d4c3e8f6a1b2c3d4e5f60
-    span.end()
-  }
-})
+const running = billing.run(
+  entries => {
+    for (const entry of entries) {
+      const parent = propagation.extract(context.active(), entry.headers ?? {})
+      const span = trace.getTracer('billing').startSpan('bill', {}, parent)
+      console.log(span.spanContext().traceId) // 5c1f0e2a9b7d4c3e8f6a1b2c3d4e5f60
+      span.end()
+    }
+  },
+  { chunkMaxEntries: 1 },
+)
 running.catch(error => console.error(error))
 await billing.waitForProcessed(index)
 await billing.drain()

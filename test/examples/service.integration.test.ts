@@ -1,0 +1,132 @@
+import { once } from 'node:events'
+import { request } from 'node:http'
+import { join } from 'node:path'
+import { EventSource } from 'eventsource'
+import { expect, it, onTestFinished, vi } from 'vitest'
+import { followWal, json } from 'walrus-wal'
+import { startSink } from '../extensions/http/sink.js'
+import { startProgram } from '../extensions/pino/app.js'
+import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { workingDirectory } from './harness.js'
+
+const WAIT = { timeout: 60_000, interval: 10 }
+const STACK_TRACE = /^\s+at /m
+const bodyOf = (...items: string[]) => items.map(item => `${JSON.stringify({ item })}\n`).join('')
+const headersOf = (key: string) => ({ 'content-type': 'application/x-ndjson', 'idempotency-key': key })
+
+/** Runs the file as it is shipped. */
+async function start(cwd: string, sinkUrl: string) {
+  assertBuildIsFresh()
+  const program = startProgram(cwd, fromRoot('examples', '5-service.ts'), sinkUrl, '0')
+  await vi.waitFor(() => expect(program.stdout, program.stderr).toMatch(/http:\S+\n/), WAIT)
+  const [url] = /http:\S+/.exec(program.stdout)!
+
+  async function post(key: string, body: string | ReadableStream, more = {}) {
+    const headers = { ...headersOf(key), ...more }
+    const response = await fetch(`${url}/sales`, { method: 'POST', headers, body, duplex: 'half' })
+    const text = await response.text()
+    return response.ok ? text : response.status
+  }
+  async function stop() {
+    program.child.kill('SIGTERM')
+    expect(await program.ended, program.stderr).toBe(0)
+    expect(program.stderr).not.toMatch(STACK_TRACE)
+  }
+  const totalOf = async (item: string) => (await fetch(`${url}/totals?item=${item}`)).json()
+  return { url, post, totalOf, stop, kill: program.kill }
+}
+
+it('stores an upload once, and shows it in the view, the feed and the sink', async () => {
+  const sink = await startSink()
+  const service = await start(workingDirectory(), sink.url)
+  const feed = new EventSource(`${service.url}/feed`)
+  onTestFinished(() => feed.close())
+  await once(feed, 'open')
+  const received = once(feed, 'message')
+
+  expect(await service.post('a', '{"item":"tea","phone":"555-0100"}')).toBe(400)
+  expect(await service.post('a', new Blob([bodyOf('tea')]).stream())).toBe(411)
+  expect(await service.post('a', bodyOf('tea').repeat(80_000))).toBe(413)
+  expect(await service.post('a', bodyOf('tea'), { 'content-type': 'application/json' })).toBe(415)
+  expect(await service.post('a', bodyOf('tea'))).toBe('stored')
+  expect(await service.post('a', bodyOf('tea'))).toBe('duplicate')
+  expect(await service.post('a', bodyOf('jam'))).toBe(422)
+
+  expect([await service.totalOf('tea'), await service.totalOf('jam')]).toEqual([{ sold: 1 }, { sold: 0 }])
+  expect(JSON.parse((await received)[0].data).data).toEqual({ item: 'tea' })
+  await expect.poll(() => sink.stored.map(line => JSON.parse(line).data)).toEqual([{ item: 'tea' }])
+  expect(await fetch(`${service.url}/health`)).toMatchObject({ status: 200 })
+  await service.stop()
+})
+
+it('stores nothing and prints no stack trace if the client or a stop cuts an upload', async () => {
+  const [cwd, sink] = [workingDirectory(), await startSink()]
+  const service = await start(cwd, sink.url)
+  async function sendPart(key: string) {
+    const headers = { ...headersOf(key), 'content-length': 1000, expect: '100-continue' }
+    const upload = request(`${service.url}/sales`, { method: 'POST', headers }).on('error', () => {})
+    await once(upload, 'continue')
+    await new Promise(resolve => upload.write(bodyOf('tea'), resolve))
+    return upload
+  }
+
+  const aborted = await sendPart('a')
+  aborted.destroy()
+  await sendPart('b')
+  await service.stop()
+  expect(await (await start(cwd, sink.url)).totalOf('tea')).toEqual({ sold: 0 })
+})
+
+it.each(['kill', 'stop'] as const)('counts and delivers each sale through a %s under load', async end => {
+  const [cwd, sink] = [workingDirectory(), await startSink()]
+  // A client moves on to its next key only after a confirmation.
+  const clients = Array.from({ length: 8 }, (_, name) => ({ name, confirmed: 0 }))
+  const confirmed = () => clients.reduce((sum, client) => sum + client.confirmed, 0)
+  let service = await start(cwd, sink.url)
+  async function upload(client: (typeof clients)[number]): Promise<boolean> {
+    const answer = await service.post(`${client.name}-${client.confirmed}`, bodyOf('tea', 'tea')).catch(() => 'cut')
+    if (answer === 'cut') return false
+    expect(answer).toMatch(/^(stored|duplicate)$/)
+    client.confirmed++
+    return true
+  }
+
+  for (let round = 0; round < 3; round++) {
+    const goal = confirmed() + 40
+    const load = clients.map(async client => {
+      while (await upload(client)) await service.totalOf('tea').catch(() => 'cut')
+    })
+    await vi.waitUntil(() => confirmed() >= goal, WAIT)
+    await Promise.all([service[end](), ...load])
+    service = await start(cwd, sink.url)
+  }
+  for (const client of clients) expect(await upload(client)).toBe(true)
+
+  expect(await service.totalOf('tea')).toEqual({ sold: 2 * confirmed() })
+  await expect.poll(() => new Set(sink.stored).size).toBe(2 * confirmed())
+  if (end === 'stop') expect(sink.stored).toHaveLength(2 * confirmed())
+})
+
+it.each([
+  ['fails', 503],
+  ['hangs', undefined],
+])('takes uploads and stops while its sink %s, and delivers them afterward', async (_, status) => {
+  const [cwd, sink] = [workingDirectory(), await startSink(() => status)]
+  const first = await start(cwd, sink.url)
+  await first.post('a', bodyOf('tea'))
+  await vi.waitUntil(() => sink.requests.length > 0, WAIT)
+  expect(await first.post('b', bodyOf('unknown', 'jam'))).toBe('stored')
+  await first.stop()
+
+  let failures = 2
+  sink.answer = ({ body }) => {
+    if (failures-- > 0) return 503
+    return body.includes('unknown') ? 422 : 204
+  }
+  const second = await start(cwd, sink.url)
+  await expect.poll(() => sink.stored.map(line => JSON.parse(line).data.item)).toEqual(['tea', 'jam'])
+  await second.stop()
+
+  await using refused = await followWal(join(cwd, 'data/service/refused'), { encoding: json() })
+  expect(await refused.replay().toArray()).toMatchObject([{ data: { item: 'unknown' } }])
+})
