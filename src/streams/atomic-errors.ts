@@ -2,6 +2,7 @@
  * The errors with which atomicWritable() refuses an input for good. Only these have a `statusCode`. Frameworks send
  * their messages to the client, so a message may describe nothing but the input.
  */
+import { summarizeIssues } from '../codec/encodings/schema-issues.js'
 import { WalError } from '../core/errors.js'
 
 export function isRefusal(error: unknown): error is WalError {
@@ -12,9 +13,13 @@ export function invalidInput(message: string): WalError {
   return new WalError('WAL_INVALID_ENTRY', message, { statusCode: 400 })
 }
 
-/** Keeps the number of the line or chunk, and the issues of a schema as the `cause`. */
+/**
+ * Keeps the number of the line or chunk, and the first issues of a schema as the `cause`. The error stays in memory until
+ * the sender ends its input, and all issues together can take over a hundred times the size of the record.
+ */
 export function invalidRecord(error: Error): WalError {
-  return new WalError('WAL_INVALID_ENTRY', error.message, { ...error, cause: error.cause, statusCode: 400 })
+  const cause = Array.isArray(error.cause) ? summarizeIssues(error.cause) : error.cause
+  return new WalError('WAL_INVALID_ENTRY', error.message, { ...error, cause, statusCode: 400 })
 }
 
 export function inputTooLarge(limit: string): WalError {
