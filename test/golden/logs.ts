@@ -140,6 +140,8 @@ export const goldenLogs: readonly GoldenLog[] = [
   withKeys('ndjson-keys', { format: 'ndjson' }),
   withDeletions('binary-deletions', {}),
   withDeletions('ndjson-deletions', { format: 'ndjson' }),
+  // The key tables of the logs above have an earlier hash, and are rebuilt.
+  withDeletions('binary-key-tables', {}),
   withProducerRecords('binary-producers', {}),
   withProducerRecords('ndjson-producers', { format: 'ndjson' }),
   withStubs(),

@@ -1,5 +1,5 @@
-import { randomInt } from 'node:crypto'
-import { mix } from '../../codec/metadata/key-table.js'
+import { randomBytes } from 'node:crypto'
+import { HashedKey } from '../../codec/metadata/key-table.js'
 import { type IndexBounds, type KeyPageRequest, type KeyVisitor, MAX_KEY_BYTES, PAGE_KEYS } from '../../core/keys.js'
 import { readPostings, selectPostings } from '../../core/postings.js'
 
@@ -22,8 +22,8 @@ const MAX_RECORD_BYTES = KEY_AT + MAX_KEY_BYTES
  */
 export class KeyTable {
   readonly #pages = new Map<number, Float64Array>()
-  /** Random, so that untrusted keys cannot be chosen to collide. */
-  readonly #seed = randomInt(2 ** 32)
+  /** Its seed is random, so that untrusted keys cannot be chosen to collide. */
+  readonly #hashedKey = new HashedKey(randomBytes(4).toString('hex'))
   /** Offset 0 is unused, because it marks a free slot. */
   #records = Buffer.alloc(2 * MAX_RECORD_BYTES)
   #end = 1
@@ -135,8 +135,7 @@ export class KeyTable {
     const records = this.#records
     const end = this.#recordEnd(record)
     const mask = this.#slots.length - 1
-    let hash = this.#seed
-    for (let at = record + KEY_AT; at < end; at++) hash = mix(hash ^ records[at]!)
+    const { hash } = this.#hashedKey.setStored(records, record + KEY_AT - 1)
     for (let slot = hash & mask; ; slot = (slot + 1) & mask) {
       const other = this.#slots[slot]!
       if (other === 0) return slot
