@@ -113,7 +113,7 @@ function send(key, sales) {
 // ---- The demonstration
 
 const flights = JSON.parse(readFileSync(new URL('../data/flights-20k.json', import.meta.resolve('vega-datasets'))))
-const tickets = flights.map(flight => ({ item: `${flight.origin}-${flight.destination}`, ...flight }))
+const tickets = flights.map(flight => ({ item: `${flight.origin}-${flight.destination}` }))
 const PART_SIZE = 500
 const sendPart = part => send(`tickets/${part}`, tickets.slice(part * PART_SIZE, (part + 1) * PART_SIZE))
 
