@@ -1,27 +1,46 @@
+import { lastValueFrom } from 'rxjs'
 import { expect, it } from 'vitest'
 import { consume } from '../../src/streams/rxjs/consume.js'
-import { turns, until, walError } from '../helpers/waiting.js'
+import { turns, walError } from '../helpers/waiting.js'
 import { fill, open } from './helpers.js'
 
-it('drains the run of another handle', async () => {
+const handler = () => {}
+
+it('refuses to drain the run of another handle, which continues', async () => {
   await using wal = (await open()).wal
-  await fill(wal, 3)
-  let calls = 0
-  const running = wal.consumer('view').run(() => turns(50 * ++calls))
-  await until(() => calls > 0)
-  await wal.consumer('view').drain()
-  expect(wal.consumers()).toMatchObject([{ state: 'idle', checkpointIndex: 3 }])
-  await running
+  const [first, second] = [wal.consumer('view'), wal.consumer('view')]
+  const running = first.run(handler)
+  await walError(second.drain(), 'WAL_CONSUMER_ACTIVE')
+  await first.waitForProcessed(await wal.append('entry'))
+
+  await Promise.all([first.drain(), running])
+  await second.drain()
 })
 
-it('does not drain it in the cleanup of a run that never began', async () => {
+it('keeps running through the cleanup of callers that were refused or cancelled', async () => {
   await using wal = (await open()).wal
-  const handler = () => {}
   void wal.consumer('view').run(handler)
   const second = wal.consumer('view')
   await walError(second.run(handler), 'WAL_CONSUMER_ACTIVE')
-  await second.drain()
+  await walError(second.chunks().next(), 'WAL_CONSUMER_ACTIVE')
+  await walError(second.drain(), 'WAL_CONSUMER_ACTIVE')
+  await second.close()
   consume(wal, 'view', handler).subscribe().unsubscribe()
   await turns(20)
   expect(wal.consumers()).toMatchObject([{ state: 'running' }])
+})
+
+it('does not move to the position of a consume() that is refused', async () => {
+  await using wal = (await open()).wal
+  await fill(wal, 3)
+  const consumer = wal.consumer('view')
+  await consumer.checkpoint(3)
+  const from = { position: await wal.entryId(1) }
+  await walError(lastValueFrom(consume(wal, 'view', handler, { from, onError: 'dead-letter' })), 'WAL_INVALID_OPTION')
+  expect(consumer.checkpointIndex).toBe(3)
+
+  void consumer.chunks().next()
+  await turns(1)
+  await walError(lastValueFrom(consume(wal, 'view', handler, { from })), 'WAL_CONSUMER_ACTIVE')
+  expect(consumer.checkpointIndex).toBe(3)
 })

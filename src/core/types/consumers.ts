@@ -236,8 +236,6 @@ export interface RunOptions<T> {
  */
 export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncDisposable {
   readonly name: string
-  /** The name of the encoding that decodes the entries, such as `'json'`, `'text'` or `'bytes'`. */
-  readonly encodingName: string
   /** Index of the last processed entry, or 0. */
   readonly checkpointIndex: number
   /** Number of committed entries not yet processed. */
@@ -249,7 +247,7 @@ export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncD
   /**
    * Marks entries up to `index` as processed and stores the checkpoint now, syncing the log first if necessary.
    * - Once an iterator has delivered an entry, omitting `index` fails with `WAL_INVALID_OPTION`, because a stream or
-   *   RxJS reads ahead of what is processed. For a new consumer, omit it to store a `from` other than `'start'`.
+   *   RxJS reads ahead of what is processed. For a new consumer, omit it to store its `from`.
    * - During `run()`, it stores only what has finished, and passing an `index` stops the run with `WAL_CONSUMER_ACTIVE`.
    * @throws `WAL_INDEX_OUT_OF_RANGE`, `WAL_CONSUMER_ACTIVE`, `WAL_IO`, `WAL_NO_SPACE`, `WAL_FAILED`, `WAL_CLOSED`
    */
@@ -264,11 +262,12 @@ export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncD
   /**
    * Sets the next entry to deliver, and resolves once that is stored. With `{ position }`, delivery resumes after that
    * position. What the active run or loop has received before the call no longer moves the checkpoint.
-   * - If the target is not in the log, or `project()` is running, it rejects and moves nothing.
+   * - If the target is not in the log, follows appends that wait for space, or `project()` is running, it rejects. It then
+   *   moves and repeats nothing.
    * - If only the write fails, it rejects, but the consumer has moved in this process. `checkpoint()` writes again.
    * - A later `run()` or `chunks()` of this handle also delivers an empty chunk where the filters skip everything, so
    *   that a stored position can follow.
-   * @throws `WAL_TRUNCATED`, and what `checkpoint()` throws
+   * @throws `WAL_TRUNCATED`, what `checkpoint()` throws, and `WAL_TIMEOUT` on a follower whose writer has not synced the index
    */
   seek(from: From): Promise<void>
   /**
@@ -279,7 +278,7 @@ export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncD
   /**
    * Stops this handle's run without aborting `context.signal`. Resolves once the calls in flight have finished and the
    * checkpoint is stored. Entries in backoff are left for the next run. Do not await it inside the handler.
-   * If `run()` was never called on this handle, it stops the run of any other with this name.
+   * @throws `WAL_CONSUMER_ACTIVE` if another handle with this name has a run. That run continues.
    */
   drain(): Promise<void>
   /** Resolves when all entries committed before the call are processed. Rejects with `WAL_TIMEOUT` on timeout. */

@@ -1,0 +1,477 @@
+import type { CursorOptions, LogCursor, Position, ReadableLog } from '../../core/backend.js'
+import { WalError } from '../../core/errors.js'
+import type { History } from '../../core/history.js'
+import { divergedError, divergenceAt, lossAt, positionAt } from '../../core/position.js'
+import { isWorking } from '../../core/status.js'
+import { abortable, onAbort } from '../../util/abort.js'
+import type { Clock } from '../../util/clock.js'
+import type { Checkpoint, WriteSchedule } from '../checkpoints/checkpoint.js'
+import { LoopDeliveries } from './loop-deliveries.js'
+import { Moves } from './moves.js'
+import { PositionWait } from './position-wait.js'
+import { findPlace, type Place, placeAtHand, type Start } from './start.js'
+
+export interface ActiveReader {
+  /** Whether it belongs to project(), so that only the view may move the checkpoint. */
+  readonly followsView?: boolean | undefined
+  /** Called by seek(). The reader discards what it has read. */
+  interrupt(): void
+}
+
+interface ReadPositionConfig<T> {
+  name: string
+  log: ReadableLog<T>
+  history: History
+  clock: Clock
+  checkpoint: Checkpoint
+  /** Whether the writer is another process, which sees this consumer only through its stored checkpoint. */
+  isRemote: boolean
+  reader: () => ActiveReader | undefined
+  /** The `from` of the oldest open handle. */
+  defaultStart: () => Start | undefined
+  /** Called when a seek takes effect. */
+  onSeek: () => void
+  /** Called when hasProcessed() or `error` may have changed, other than by a move of the checkpoint. */
+  onChange: () => void
+  warn: (fields: object, message: string) => void
+}
+
+const LATE_START =
+  "It never receives them. Retention waits for a consumer once it is open, or is listed in holdForConsumers. If this start is intended, pass from: 'start'"
+
+/**
+ * Where a consumer reads next. That is after its checkpoint only in the state "placed".
+ *
+ * | State       | Meaning                                      | It owes             | Left by                              |
+ * |-------------|----------------------------------------------|---------------------|--------------------------------------|
+ * | new         | There is no checkpoint.                      | what follows `from` | the first read, or checkpoint()      |
+ * | unknown     | The checkpoint is unusable. Reads fail.      | every entry         | retryLoad(), once it can be read     |
+ * | provisional | It is at `'start'`, and follows retention.   | every entry         | the first read, or its reader's end  |
+ * | claimed     | The place of resumeAt() has not been found.  | every entry         | a read that finds it. Others fail    |
+ * | placed      | Reads fail only if the history has diverged. | what follows it     |                                      |
+ *
+ * From any state, seek() leads to "placed" or "provisional", resumeAt() to "placed" or "claimed", and a deletion to "new".
+ *
+ * A move that must search, as for a timestamp, changes the state only when it succeeds. Until then nothing new is
+ * delivered, and the consumer also owes whatever the move could lead to. A seek then sets the checkpoint and voids the
+ * earlier deliveries in one synchronous step, so one that is refused moves and repeats nothing.
+ *
+ * In any state, hasProcessed() is false until a new reader has confirmed the position with a shared store (`isReloading`)
+ * or with its view (`#isUnconfirmed`).
+ */
+export class ReadPosition<T> {
+  /** Incremented by a seek. Entries read in an earlier generation no longer move the checkpoint. */
+  generation = 0
+  readonly loop = new LoopDeliveries()
+  readonly #config: ReadPositionConfig<T>
+  readonly #log: ReadableLog<T>
+  readonly #history: History
+  readonly #checkpoint: Checkpoint
+  readonly #moves = new Moves()
+  /** The place of resumeAt() until it has been found in the log. Each read looks for it, or fails. */
+  #claim: Place | undefined
+  /** Set from a call of project() until the checkpoint is at a position that its view has reported. */
+  #isUnconfirmed = false
+  /** Stored for `'start'`, which follows retention until the first read. */
+  #provisionalStart: Position | undefined
+  /** A checkpoint beyond the end of a follower. The follower may lag, or its log may have been restored. */
+  #awaitedPosition: Position | undefined
+  /** Set once a reader waits at `#awaitedPosition`. */
+  #positionWait: PositionWait | undefined
+  /** A chosen position whose entry is not committed yet, so that its epoch may still change. */
+  #uncommitted: Position | undefined
+
+  constructor(config: ReadPositionConfig<T>) {
+    this.#config = config
+    this.#log = config.log
+    this.#history = config.history
+    this.#checkpoint = config.checkpoint
+  }
+
+  // ---- what is owed
+
+  /** The last index that needs no processing. `start` applies if there is no checkpoint. */
+  processedIndex(start?: Start): number {
+    const { current, loadError } = this.#checkpoint
+    if (this.#claim !== undefined || loadError !== undefined) return this.#log.firstIndex - 1
+
+    let index = current?.index ?? this.#earliestIndex(start ?? this.#config.defaultStart()) - 1
+    for (const { target } of this.#moves.searches) index = Math.min(index, this.#earliestIndex(target) - 1)
+    return index
+  }
+
+  /** The lowest index at which a read from `start` can begin. */
+  #earliestIndex(start: Start | undefined): number {
+    const from = start?.kind === 'deferred' ? start.estimate : start
+    return from?.kind === 'index' ? this.#limitStart(from.index, from.end) : this.#log.firstIndex
+  }
+
+  hasProcessed(index: number, start?: Start): boolean {
+    if (this.isReloading || this.#isUnconfirmed) return false
+    return this.processedIndex(start) >= index && this.error === undefined
+  }
+
+  lagEntries(start?: Start): number {
+    return Math.max(0, this.#log.committedIndex - this.processedIndex(start))
+  }
+
+  /** Whether the next read may start somewhere else than at the checkpoint. */
+  get hasPendingSeek(): boolean {
+    return this.#claim !== undefined || this.isSeeking
+  }
+
+  /** Whether a seek() is searching. */
+  get isSeeking(): boolean {
+    return this.#moves.searches.some(search => search.isSeek)
+  }
+
+  /** The error that reads fail with until seek() is called. */
+  get error(): WalError | undefined {
+    const { current, loadError } = this.#checkpoint
+    if (this.hasPendingSeek || this.#isUnconfirmed) return undefined
+    return loadError ?? (current === this.#provisionalStart ? undefined : current && this.#checkHistory(current))
+  }
+
+  /** Whether the active reader may still replace the position with the stored one. */
+  get isReloading(): boolean {
+    return this.#reader !== undefined && this.#checkpoint.mayBeOutdated
+  }
+
+  /** See `PositionWait.aheadMs`. */
+  get aheadMs(): number | undefined {
+    return this.#positionWait?.aheadMs
+  }
+
+  /** See `CheckpointConfig.isUncommitted`. */
+  isUncommitted(position: Position): boolean {
+    return position === this.#uncommitted
+  }
+
+  get #isNew(): boolean {
+    return (this.#checkpoint.current ?? this.#checkpoint.loadError ?? this.#claim ?? this.moving) === undefined
+  }
+
+  // ---- reading
+
+  get #reader(): ActiveReader | undefined {
+    return this.#config.reader()
+  }
+
+  onReaderStart({ followsView = false }: ActiveReader): void {
+    this.loop.clear()
+    this.#isUnconfirmed = followsView
+    if (followsView) this.#moves.apply()
+    this.retryLoad()
+  }
+
+  onReaderEnd(): void {
+    this.#provisionalStart = undefined
+    this.#positionWait?.stop()
+  }
+
+  /** Rereads an unusable checkpoint: the error may have been transient, or the file restored since. */
+  retryLoad(): void {
+    if (this.#checkpoint.retryLoad()) this.#onOwesLess()
+  }
+
+  /** A full log may be waiting for the entries that were held while the position was uncertain. */
+  #onOwesLess(): void {
+    this.#log.holdAdvanced?.()
+    this.#config.onChange()
+  }
+
+  /** Continues from where the consumer stopped in another process. `start` applies if there is no checkpoint. */
+  async reload(start: Start, schedule: WriteSchedule, signal: AbortSignal): Promise<void> {
+    // Otherwise a new consumer that is closed early would lose a start such as 'end', and skip entries.
+    const unsubscribe = onAbort(signal, () => {
+      if (this.#isNew && start.kind === 'index') this.#tryMove(start, schedule)
+    })
+    await this.#checkpoint.reload(schedule, signal).finally(unsubscribe)
+    // The checkpoint may be from an epoch that this follower has not seen yet.
+    const { follower } = this.#log
+    if (this.error !== undefined && follower !== undefined) await abortable(follower.refresh(), signal)
+    this.#checkpoint.markUpToDate()
+    this.#config.onChange()
+  }
+
+  /** Opens a cursor after the checkpoint, once every move has ended. `start` applies if there is no checkpoint. */
+  async openCursor(
+    start: Start,
+    options: CursorOptions<T>,
+    schedule: WriteSchedule,
+    signal: AbortSignal,
+  ): Promise<LogCursor<T>> {
+    const { generation } = this
+    const target = this.#claim ?? (this.#isNew && start.kind !== 'start' ? start : undefined)
+    const moving = this.moving ?? (target && this.#move(target, schedule, signal))
+    if (moving !== undefined) {
+      await abortable(moving, signal).catch(error => {
+        // A seek() during that wait takes precedence.
+        if (signal.aborted || (generation === this.generation && !this.isSeeking)) throw error
+      })
+      return this.openCursor(start, options, schedule, signal)
+    }
+
+    const { current, loadError } = this.#checkpoint
+    if (loadError !== undefined) throw loadError
+    if (current !== undefined && current !== this.#provisionalStart) return this.#openAfter(current, options)
+
+    // A shared log's follower may still list entries that were deleted before this read.
+    const { follower, removal } = this.#log
+    if (options.endAtCall === undefined && follower?.reachEnd !== undefined) {
+      const endAtCall = await abortable(follower.reachEnd(), signal)
+      return this.openCursor(start, { ...options, endAtCall }, schedule, signal)
+    }
+    // The oldest entries can still be read while retention removes them, but this consumer could not hold them.
+    if (removal !== undefined) {
+      await abortable(removal, signal)
+      return this.openCursor(start, options, schedule, signal)
+    }
+
+    if (current === undefined && 'isDefault' in start && !this.#history.hasFirstEntry)
+      this.#config.warn(
+        { firstIndex: this.#log.firstIndex, error: LATE_START },
+        'a new consumer starts after deleted entries',
+      )
+    return this.#openAtStart(options, schedule)
+  }
+
+  /** Throws WAL_TRUNCATED if a follower has reached the consumer's position with other entries than it had read. */
+  assertSameHistory(): void {
+    const { current } = this.#checkpoint
+    const diverged = current !== undefined && current === this.#awaitedPosition && this.#checkHistory(current)
+    if (diverged) throw diverged
+  }
+
+  /** Called before a chunk is delivered. `'start'` follows retention until the first read, which fixes it to an index. */
+  confirmStart(firstIndex: number, schedule: WriteSchedule): void {
+    this.assertSameHistory()
+    const { current } = this.#checkpoint
+    if (current === undefined || current === this.#provisionalStart)
+      this.#moveTo(positionAt(firstIndex - 1, this.#history.epochs), schedule)
+  }
+
+  #openAtStart(options: CursorOptions<T>, schedule: WriteSchedule): LogCursor<T> {
+    const { firstIndex, committedIndex } = this.#log
+    const cursor = this.#log.cursor({ ...options, from: 'start' })
+    // On an empty log, the first read may wait indefinitely. Only a stored position holds the writer's retention.
+    if (this.#config.isRemote && this.#checkpoint.current === undefined && firstIndex > committedIndex) {
+      this.#provisionalStart = positionAt(firstIndex - 1, this.#history.epochs)
+      this.#checkpoint.seek(this.#provisionalStart, schedule)
+    }
+    return cursor
+  }
+
+  #openAfter(position: Position, options: CursorOptions<T>): LogCursor<T> {
+    const diverged = this.#checkHistory(position)
+    if (diverged !== undefined) throw diverged
+
+    try {
+      const cursor = this.#log.cursor({ ...options, from: position.index + 1 })
+      if (position.index > this.#log.lastIndex && position !== this.#uncommitted) {
+        const { log, clock } = this.#config
+        const check = () => this.#checkHistory(position)
+        this.#awaitedPosition = position
+        this.#positionWait?.stop()
+        this.#positionWait = new PositionWait({ log, clock, index: position.index, cursor, check })
+      }
+      return cursor
+    } catch (error) {
+      // Same history, but shorter: the log was restored from a backup that predates the position.
+      if ((error as WalError).code !== 'WAL_INDEX_OUT_OF_RANGE') throw error
+      throw divergedError(this.#config.name, { firstIndex: this.#log.lastIndex + 1, lastIndex: position.index })
+    }
+  }
+
+  // ---- moving
+
+  /** Resolves once the moves that have begun have found their position, or failed. Undefined if there is none. */
+  get moving(): Promise<void> | undefined {
+    return this.#moves.settled
+  }
+
+  /** Returns a function that tells whether a call after this one has moved the consumer. */
+  watchLaterMoves(): () => boolean {
+    const id = this.#moves.nextId()
+    return () => this.#moves.isOvertaken(id)
+  }
+
+  /** Gives a new consumer the position of its `from`, if it has one. */
+  begin(start: Start, schedule: WriteSchedule, signal: AbortSignal): Promise<void> | undefined {
+    return this.#isNew && !('isDefault' in start) ? this.#move(start, schedule, signal) : undefined
+  }
+
+  /** Waits for a new consumer to get its start in a shared log. Unlike a seek, that relies on the caller to store it. */
+  async started(): Promise<void> {
+    const search = this.#moves.searches.find(({ isSeek }) => !isSeek)
+    if (search?.target.kind === 'deferred') await Promise.all([search.target.resolved, search.ended])
+  }
+
+  /** Throws or rejects, and changes nothing, if `target` is not in the log. The caller stores the result. */
+  seek(target: Start, schedule: WriteSchedule, signal: AbortSignal): Promise<void> | undefined {
+    this.#assertMovable()
+    const hadReader = this.#reader !== undefined
+    return this.#move(target, schedule, signal, () => this.#voidDeliveries(hadReader))
+  }
+
+  /** For a caller that keeps its own position. The checkpoint is no substitute, so reads fail if that is not in the log. */
+  resumeAt(place: Place, schedule: WriteSchedule, { isView = false } = {}): void {
+    this.#assertMovable(isView)
+    this.#isUnconfirmed ||= isView
+    this.#moves.apply()
+    this.#claim = place
+    this.#tryMove(place, schedule)
+    this.#voidDeliveries(this.#reader !== undefined)
+  }
+
+  /** Makes the reader forget what it has read, and continue after the checkpoint. Its backoff continues. */
+  rewind(): void {
+    this.generation++
+    this.#reader?.interrupt()
+  }
+
+  /** Moves the checkpoint past deleted entries. If more have been deleted since, the next read reports those. */
+  skipLost(position: Position, schedule: WriteSchedule): void {
+    this.#positionWait?.stop()
+    this.#moveTo(position, schedule)
+    this.rewind()
+  }
+
+  /** Forgets all moves and deliveries, because the checkpoint is about to be deleted. */
+  reset(): void {
+    this.generation++
+    this.#moves.apply()
+    this.#claim = undefined
+    this.#positionWait?.stop()
+    this.loop.clear()
+  }
+
+  #assertMovable(isView = false): void {
+    if (this.#checkpoint.loadError?.code === 'WAL_UNSUPPORTED_VERSION') throw this.#checkpoint.loadError
+    if (isView || !this.#reader?.followsView) return
+    const message = `Cannot move consumer '${this.#config.name}' of ${this.#log.name}: project() continues where its view is. To apply entries again, rebuild the view.`
+    throw new WalError('WAL_CONSUMER_ACTIVE', message)
+  }
+
+  /** `hadReader` refers to the time of the call, because a loop can end while its seek searches. */
+  #voidDeliveries(hadReader: boolean): void {
+    if (hadReader) {
+      this.loop.onSeek()
+    } else {
+      this.loop.clear()
+      this.#checkpoint.takeOver()
+    }
+    this.#config.onSeek()
+    this.#positionWait?.stop()
+    this.rewind()
+  }
+
+  /** Returns a promise only if it has to search. A seek passes `onSought`, which is called in the step that moves. */
+  #move(target: Start, schedule: WriteSchedule, signal: AbortSignal, onSought?: () => void): Promise<void> | undefined {
+    const moves = this.#moves
+    const id = moves.nextId()
+    const apply = (place: Place) => {
+      if (moves.isOvertaken(id)) return
+      const position = this.#positionOf(place)
+      moves.apply(id)
+      if (place.kind === 'start') this.#provisionalStart = position
+      // This comes first, or the waiters that the move notifies would get the failure of an earlier run.
+      onSought?.()
+      this.#moveTo(position, schedule)
+    }
+
+    const place = placeAtHand(this.#config, target)
+    if (place !== undefined) return void apply(place)
+
+    const isSeek = onSought !== undefined
+    const moved = abortable(findPlace(this.#config, target, signal), isSeek ? signal : undefined)
+      .then(apply)
+      .catch(error => {
+        moves.fail(id)
+        this.#onOwesLess()
+        throw error
+      })
+    moves.add({ id, target, isSeek, ended: moved.catch(() => undefined) }) // The caller receives the error.
+    return moved
+  }
+
+  #tryMove(place: Place, schedule: WriteSchedule): void {
+    try {
+      if (placeAtHand(this.#config, place)) this.#moveTo(this.#positionOf(place), schedule)
+    } catch {
+      // The next read reports it.
+    }
+  }
+
+  /** An epoch is listed only before its first commit, so a position after an uncommitted entry is taken again then. */
+  #moveTo(position: Position, schedule: WriteSchedule): void {
+    const { log, checkpoint, history } = this.#config
+    const { index } = position
+    this.#claim = undefined
+    this.#isUnconfirmed = false
+    checkpoint.seek(position, schedule)
+    if (index <= log.committedIndex) return
+
+    this.#uncommitted = position
+    const update = () => {
+      if (checkpoint.current === position && lossAt(position, history.epochs) !== undefined)
+        checkpoint.seek(positionAt(index, history.epochs), schedule)
+    }
+    void log
+      .committed(index)
+      .then(update)
+      .catch(() => undefined) // The log has ended, which the next read reports.
+      .then(() => {
+        if (this.#uncommitted === position) this.#uncommitted = undefined
+      })
+  }
+
+  // ---- checking a position against the log
+
+  /** Throws what a read from `place` would. */
+  #positionOf(place: Place): Position {
+    const { log, history } = this.#config
+    const index = place.kind === 'index' ? this.#limitStart(place.index, place.end) : log.firstIndex
+    const position = place.kind === 'position' ? history.parse(place.position) : positionAt(index - 1, history.epochs)
+    if (place.kind === 'position') {
+      const diverged = position.index > log.committedIndex ? this.#pastEndError(position) : this.#checkHistory(position)
+      if (diverged !== undefined) throw diverged
+    }
+
+    // A follower may start at an index that it has not reached yet.
+    const from = position.index + 1
+    if (from < log.firstIndex || from > log.lastIndex + 1) log.cursor({ from, live: true }).close()
+    return position
+  }
+
+  #checkHistory(position: Position): WalError | undefined {
+    if (position === this.#uncommitted) return undefined
+    if (this.#isPastWriter(position)) return this.#pastEndError(position)
+    const loss = divergenceAt(position, this.#history.epochs, this.#log.firstIndex)
+    if (loss === undefined) return undefined
+    // A copy shares no epoch with its original.
+    const mayBeCopy = !this.#history.epochs.some(({ id }) => id === position.epochId)
+    return divergedError(this.#config.name, loss, { mayBeCopy })
+  }
+
+  #pastEndError(position: Position): WalError {
+    const loss = divergenceAt(position, this.#history.epochs, this.#log.firstIndex)
+    const firstIndex = Math.min(loss?.firstIndex ?? Infinity, this.#log.committedIndex + 1)
+    return divergedError(this.#config.name, { firstIndex, lastIndex: position.index })
+  }
+
+  /**
+   * Only committed entries are read, so a writer that has not committed this index has lost the entry. The epochs do not
+   * show that before the first write after a restore.
+   */
+  #isPastWriter({ index }: Position): boolean {
+    const { follower, committedIndex } = this.#log
+    return index > committedIndex && follower === undefined && isWorking(this.#log)
+  }
+
+  /** A tail truncation can have given the indexes before `end` to new entries. */
+  #limitStart(index: number, end: Position | undefined): number {
+    const replaced = end && divergenceAt(end, this.#history.epochs, this.#log.firstIndex)
+    return Math.min(index, replaced?.firstIndex ?? Infinity)
+  }
+}
