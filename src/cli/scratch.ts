@@ -1,4 +1,5 @@
-import { mkdtemp, realpath } from 'node:fs/promises'
+import { randomUUID } from 'node:crypto'
+import { realpath } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { WalOptions } from '../core/types/opening.js'
 import { openWal } from '../file-log/open.js'
@@ -9,7 +10,9 @@ import { privilegedFileSystem } from '../file-system/root.js'
 /* Root may test a directory of another user, who can replace whatever is in it. So links are followed only at the start. */
 
 export async function createScratch(directory: string, command: string): Promise<string> {
-  return mkdtemp(join(await realpath(directory), `.walrus-${command}-`))
+  const scratch = join(await realpath(directory), `.walrus-${command}-${randomUUID()}`)
+  await privilegedFileSystem().createDirectory(scratch)
+  return scratch
 }
 
 export function openScratchLog(path: string, options?: WalOptions) {
