@@ -7,7 +7,7 @@ import { encodeCall } from '../../../src/extensions/calls/messages.js'
 import { readGauges } from '../../../src/extensions/telemetry/metrics/gauges.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { followWal, health, openWal, text, type Wal } from '../../../src/index.js'
-import { convertLog } from '../../../src/integrity/repair.js'
+import { walrus } from '../../cli/in-process.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
@@ -129,8 +129,7 @@ it('does not turn lost producers into none in the copy of a log with gaps', asyn
   await wal.truncateBefore(await wal.append('plain'))
   await wal.close()
 
-  const conversion = { format: 'binary', encoding: 'text', firstIndex: 4, lastIndex: 4 } as const
-  await walError(convertLog(wal.directory, join(root, 'copy'), conversion, {}), 'WAL_CORRUPT')
+  expect((await walrus(['copy', wal.directory, join(root, 'copy')])).err).toContain('WAL_CORRUPT')
 })
 
 describe('producers behind a block that gives EIO', () => {

@@ -1,0 +1,141 @@
+import { cpSync, existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
+import { inspectWal } from '../../src/extensions/admin/index.js'
+import { nodeFileSystem } from '../../src/file-system/node.js'
+import type { Wal } from '../../src/index.js'
+import { withClosing } from '../../src/util/promises.js'
+import { openLog } from '../helpers/open-log.js'
+import { fileContents, indexes, useWorkingDirectory, walrus } from './in-process.js'
+
+useWorkingDirectory()
+afterEach(() => void vi.restoreAllMocks())
+
+const CANARY = 'canary@example.org'
+
+async function withLog<R>(use: (wal: Wal<string>) => Promise<R>, directory = 'log'): Promise<R> {
+  return withClosing(await openLog(directory, { rotation: { maxEntries: 3 } }), use)
+}
+
+// The segments have the entries 1 to 3, and 4.
+beforeEach(() =>
+  withLog(async wal => {
+    await wal.append(CANARY, { key: 'person' })
+    for (const n of [2, 3, 4]) await wal.append(`entry ${n}`)
+  }),
+)
+
+const hasCanary = async (directory: string) => (await walrus(['verify-erased', CANARY, directory])).status === 3
+
+async function expectRefusal(command: string, text: string): Promise<void> {
+  expect(await walrus(command)).toMatchObject({ status: 1, err: expect.stringContaining(text) })
+  expect(readdirSync('.').filter(name => name.startsWith('copy'))).toEqual([])
+}
+
+async function corrupt(directory: string, text: string): Promise<void> {
+  const { path } = (await inspectWal(directory)).segments.find(({ path }) => readFileSync(path).includes(text))!
+  const bytes = readFileSync(path)
+  bytes[bytes.indexOf(text)]! ^= 1
+  writeFileSync(path, bytes)
+}
+
+/** Runs `action` before the command's first lock, which is that of its source. */
+function beforeLock(action: () => Promise<unknown>): void {
+  const { lock } = nodeFileSystem
+  vi.spyOn(nodeFileSystem, 'lock').mockImplementationOnce(async (...args) => {
+    await action()
+    return lock(...args)
+  })
+}
+
+/** Runs `action` once the entries are staged, before the copy has a manifest. */
+function onceStaged(action: () => unknown): void {
+  const { open } = nodeFileSystem
+  const spy = vi.spyOn(nodeFileSystem, 'open').mockImplementation(async (path, ...rest) => {
+    if (path.includes('copy.tmp/manifest')) {
+      spy.mockRestore()
+      await action()
+    }
+    return open(path, ...rest)
+  })
+}
+
+it('keeps the entry ids of every epoch', async () => {
+  const ids = (wal: Wal<string>) => Promise.all([2, 4, 5].map(index => wal.entryId(index)))
+  await withLog(wal => wal.deleteKey('person', ''))
+  await walrus('copy log copy')
+  expect(await withLog(ids, 'copy')).toEqual(await withLog(ids))
+})
+
+it('refuses a source that has a writer', () => withLog(() => expectRefusal('copy log copy', 'WAL_LOCKED')))
+
+it('fails if a deletion replaces the last entry before the source is locked', async () => {
+  beforeLock(() => withLog(wal => wal.truncateAfter(3).then(() => wal.deleteKey('person', ''))))
+  await expectRefusal('copy log copy', 'has changed during the copy')
+})
+
+it('starts over after a kill, and omits what was deleted since', async () => {
+  onceStaged(() => cpSync('copy.tmp', 'killed', { recursive: true }))
+  await walrus('copy log copy')
+  rmSync('copy', { recursive: true })
+  cpSync('killed', 'copy.tmp', { recursive: true })
+  expect(await hasCanary('copy.tmp')).toBe(true)
+
+  await withLog(wal => wal.deleteKey('person', ''))
+  await walrus('copy log copy')
+  expect(await indexes('cat copy')).toEqual([2, 3, 4, 5])
+  expect([await hasCanary('copy'), existsSync('copy.tmp')]).toEqual([false, false])
+})
+
+it('names the copy if its staging path is occupied', async () => {
+  writeFileSync('copy.tmp', '')
+  expect((await walrus('copy log copy')).err).toContain('Cannot stage the copy')
+})
+
+it('ignores damage only in the segments before --from', async () => {
+  await corrupt('log', 'entry 2')
+  await expectRefusal('copy log copy', 'WAL_CORRUPT')
+  await expectRefusal('copy log copy --from 3', 'WAL_CORRUPT')
+  await walrus('copy log copy --from 4')
+  expect(await indexes('cat copy')).toEqual([4])
+})
+
+it("applies a crashed writer's last deletion, reports its torn write, and does not recover the source", async () => {
+  await withLog(async wal => {
+    await wal.rotate()
+    const watermark = readFileSync('log/watermark')
+    await wal.deleteKey('person', '')
+    await wal.append('entry 6')
+    cpSync('log', 'crashed', { recursive: true, filter: path => !/lock[^\\/]*$/.test(path) })
+    writeFileSync('crashed/watermark', watermark)
+    writeFileSync('crashed/lock', '')
+  })
+  await corrupt('crashed', 'entry 6')
+  const source = () => fileContents().filter(([path]) => path.startsWith('crashed'))
+  const before = source()
+
+  expect(await walrus('copy crashed copy')).toMatchObject({ status: 0, err: expect.stringContaining('torn write') })
+  expect(await indexes('cat copy')).toEqual([2, 3, 4, 5])
+  expect(source()).toEqual(before)
+})
+
+describe('a source that the command can only read', () => {
+  const denyLock = () => beforeLock(() => Promise.reject(Object.assign(new Error(), { code: 'EROFS', errno: -30 })))
+
+  it('is copied', async () => {
+    denyLock()
+    await walrus('copy log copy')
+    expect(await indexes('cat copy')).toEqual([1, 2, 3, 4])
+  })
+
+  it('is refused while it has a writer', async () => {
+    await using _writer = await openLog('log')
+    denyLock()
+    await expectRefusal('copy log copy', 'Stop the writer')
+  })
+
+  it('is refused if a writer has appended and closed during the copy', async () => {
+    denyLock()
+    onceStaged(() => withLog(wal => wal.append('late')))
+    await expectRefusal('copy log copy', 'has changed during the copy')
+  })
+})
