@@ -2,14 +2,14 @@
 import { spawn } from 'node:child_process'
 import { randomInt } from 'node:crypto'
 import { once } from 'node:events'
-import { readFileSync, writeFileSync } from 'node:fs'
+import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import { join } from 'node:path'
 import { buffer, text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
-import { followWal, json, type WalFollower } from 'walrus-wal'
+import { followWal, json, openWal, type WalFollower } from 'walrus-wal'
 import { followJetStreamWal } from 'walrus-wal/jetstream'
 import { workingDirectory } from '../examples/harness.js'
 import { eventually, startNodes } from '../extensions/jetstream/helpers.js'
@@ -179,6 +179,28 @@ it('stops at a refused part, continues once it is corrected, and fails for anoth
   await server.ended
   await using log = await followWal(join(cwd, 'sales'), { encoding })
   await expectLines(log, 4001)
+})
+
+it('says that it has sent nothing after a restore, and its advice stores the lost part once', async () => {
+  const [cwd, port] = [writeProgram(serverCode() + sample(PAGE, 'SIGTERM')), await freePort()]
+  async function upload() {
+    const server = await startServer(cwd, port)
+    const result = await startClient(cwd, port).ended
+    server.child.kill('SIGTERM')
+    await server.ended
+    return result
+  }
+  writeFileSync(join(cwd, 'sales.ndjson'), fileOf(2001))
+  expect(await upload()).toEqual({ code: 0, errors: '' })
+  const restored = await openWal(join(cwd, 'sales'), { encoding })
+  await restored.truncateAfter(2000).finally(() => restored.close())
+
+  const { errors } = await startClient(cwd, port).ended
+  expect(errors).toContain('Nothing was sent')
+  rmSync(join(cwd, /delete '(.*)'/.exec(errors)![1]!), { recursive: true })
+  expect(await upload()).toEqual({ code: 0, errors: '' })
+  await using log = await followWal(join(cwd, 'sales'), { encoding })
+  await expectLines(log, 2001)
 })
 
 it('sends a confirmed file again to another account or server, but not to the same', async () => {
