@@ -147,7 +147,24 @@ export const goldenLogs: readonly GoldenLog[] = [
   withStubs(),
   withHeaders('binary-headers', {}),
   withHeaders('ndjson-headers', { format: 'ndjson' }),
+  truncatedBackup(),
 ]
+
+/** A backup whose manifest has every optional field. Its end at truncation is 3. */
+function truncatedBackup(): GoldenLog {
+  const write = async (fs: SimulatedFileSystem) => {
+    await using wal = await openLog(fs, { directory: '/source', reserveBytes: 0 })
+    await wal.append('truncated')
+    await wal.append('erased', { key: 'a' })
+    await wal.append('snapshot', { key: 'a', deletes: 'earlier' })
+    await wal.truncateBefore(2)
+    await wal.append('later')
+    await wal.compact()
+    await wal.backup(directory)
+    return fs
+  }
+  return { name: 'binary-truncated', encoding: text(), write }
+}
 
 /** A log with headers from every write method. */
 function withHeaders(name: string, options: WalOptions): GoldenLog {

@@ -101,7 +101,10 @@ class Manifest:
         count = u32(data, 168)
         self.epochs = [Epoch(data[at : at + 24]) for at in range(176, 176 + 24 * count, 24)]
         self.recovery_point = DurablePosition(self.epochs[-1], u64(data, 112), u64(data, 120), u64(data, 128))
+        self.is_closed = bool(u32(data, 20) & 1)
+        self.recovery_index = u64(data, 128)
         self.compacted_index = u64(data, 184 + 24 * count) if u32(data, 20) & 8 else 0
+        self.end_at_truncation = u64(data, len(data) - 8) if u32(data, 20) & 64 else 0
 
 
 def read_watermark(directory, log_id):
@@ -572,6 +575,8 @@ def read_log(directory):
     scanned = chain[-1].scan(len(chain[-1].data))
     watermark = read_watermark(directory, manifest.log_id)
     check_durable_end(scanned, chain, [manifest.recovery_point] + ([watermark] if watermark else []))
+    if manifest.is_closed and manifest.end_at_truncation > manifest.recovery_index:
+        raise Corrupt("the end at truncation is beyond the end of the closed log")
     entries += scanned.entries
     producers = chain[-1].producers()
     producers.update(scanned.producer_changes)
