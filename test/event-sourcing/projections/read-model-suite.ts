@@ -354,6 +354,14 @@ export function readModelSuite(connect: (path: string) => Database): void {
     expect(await sums(wal, { from: 'start' }).current()).toBe(7)
   })
 
+  it("reaches a summary that replaces every entry during the first read from 'start'", async () => {
+    const wal = await open({ sync: 'never' })
+    await fill(wal, 10)
+    const { log } = internalsOf(wal)!
+    vi.spyOn(log, 'syncCommitted').mockImplementationOnce(async () => wal.truncateBefore(await wal.append(10)))
+    expect(await sums(wal, { from: 'start' }).current()).toBe(10)
+  })
+
   it('continues after reset() only if it has applied exactly the entries before the next index', async () => {
     const wal = await open()
     const [behind, current] = [sums(wal, { file: 'behind.db' }), sums(wal)]

@@ -3,6 +3,7 @@ import type { Readable } from 'node:stream'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { internalsOf } from '../../../src/core/internals.js'
 import type { SharedWal } from '../../../src/extensions/shared/index.js'
+import { ReadBarrier } from '../../../src/extensions/shared/reads.js'
 import type { FileLog } from '../../../src/file-log/file-log.js'
 import { nodeFileSystem } from '../../../src/file-system/node.js'
 import type { FileSystem } from '../../../src/file-system/types.js'
@@ -67,6 +68,26 @@ describe.runIf(CAN_SHARE)('a tail with a key on a shared log', () => {
     expect(await other.tail({ key: 'a', to: 2 }).toArray()).toMatchObject([{ index: 2, version: 1 }])
     expect(ranges).toEqual([[2, 2]])
   })
+})
+
+describe.runIf(CAN_SHARE)('a tail with an end on a shared log', () => {
+  it.each([{}, { from: { timestamp: 0 } }, { key: 'a', from: 'start' }] as const)(
+    'fails if its entries are replaced before the owner answers: %j',
+    async options => {
+      const { share } = sharedFixture()
+      const owned = deferred<Wal<unknown>>()
+      await share({ onOwner: wal => owned.resolve(wal) })
+      const [owner, other] = [await owned.promise, await share()]
+      await other.append('old', { key: 'a' })
+      const pass = vi.spyOn(ReadBarrier.prototype, 'pass')
+      onTestFinished(() => pass.mockRestore())
+      pass.mockImplementationOnce(async function (this: ReadBarrier<unknown>) {
+        await owner.truncateBefore(await owner.append('new', { key: 'a' }))
+        return this.pass()
+      })
+      await expect(other.tail({ ...options, to: 1 }).toArray()).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+    },
+  )
 })
 
 describe.runIf(CAN_SHARE)('a tail from the end of a shared log', () => {

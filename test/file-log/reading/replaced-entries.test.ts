@@ -1,12 +1,15 @@
-import { describe, expect, it } from 'vitest'
-import { trimWal } from '../../../src/extensions/admin/index.js'
+import { describe, expect, it, vi } from 'vitest'
+import { internalsOf } from '../../../src/core/internals.js'
+import { backupWal, copyWal, trimWal } from '../../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { type Cursor, followWal, type ReplayOptions, text } from '../../../src/index.js'
+import { readManifest } from '../../../src/segments/catalog/load.js'
 import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'
 
 const track = closeAfterEach()
 const LOST = { code: 'WAL_TRUNCATED', lost: 'before' }
 const valuesOf = async (cursor: Cursor<string>) => (await cursor.toArray()).map(({ data }) => data).join('')
+const storedEnd = async (fs: SimulatedFileSystem, path = directory) => (await readManifest(fs, path)).endAtTruncation
 
 /** Three segments: a, then b and c, then an empty one. Retention keeps three. */
 async function open(kind: string) {
@@ -67,6 +70,34 @@ describe.each(['writer', 'follower'])('a replay of a %s beside truncateBefore()'
     expect(await valuesOf(replay)).toBe('bc')
   })
 
+  it('passes what retention deletes while keys are replaced', async () => {
+    const { wal, log } = await open(kind)
+    const replays = [log.replay(), log.replay({ reverse: true })]
+    await wal.append('C', { key: 'c', deletes: 'earlier' })
+    await wal.rotate()
+    await log.catchUp()
+    expect(await Promise.all(replays.map(valuesOf))).toEqual(['bc', 'cb'])
+  })
+
+  it('keys() lists a key that is replaced during the call', async () => {
+    const { log, replace } = await open(kind)
+    const { keyIndex } = internalsOf(log)!.log
+    vi.spyOn(keyIndex, 'keys').mockImplementationOnce(async function* (isWanted, range) {
+      await replace()
+      yield* keyIndex.keys(isWanted, range)
+    })
+    expect(await log.keys().toArray()).toEqual(['a', 'b', 'c'])
+  })
+
+  it('copyWal() fails if an entry is replaced after it has fixed its end, and a rerun succeeds', async () => {
+    const { log, replace } = await open(kind)
+    const target = track(await openLog(new SimulatedFileSystem()))
+    vi.spyOn(internalsOf(log)!.consumers, 'storedPositions').mockImplementationOnce(() => replace().then(() => []))
+    await expect(copyWal(log, target)).rejects.toMatchObject(LOST)
+    await copyWal(log, target)
+    expect(await valuesOf(target.replay())).toBe('bcA')
+  })
+
   it.each(['retention', 'truncation'])('still recognizes %s after reset()', async cause => {
     const { wal, log, fill, replace } = await open(kind)
     await replace()
@@ -79,13 +110,54 @@ describe.each(['writer', 'follower'])('a replay of a %s beside truncateBefore()'
   })
 })
 
-it('trimWal() counts as a truncation, also after the next open', async () => {
-  const { wal, log, fileSystem } = await open('follower')
-  const replay = log.replay()
-  await wal.append('A')
+it.each(['close()', 'a crash'])('trimWal() after %s counts as a truncation, also after the next open', async end => {
+  const { wal, fileSystem: original } = await open('writer')
   await wal.close()
+  const fileSystem = original.killImage({ seed: 1 })
+  const log = track(await followWal(directory, { fileSystem, encoding: text() }))
+  const replay = log.replay()
+
+  // The writer runs on another disk, so that its crash spares the follower.
+  const writer = track(await openLog(original))
+  await writer.append('A')
+  if (end === 'close()') await writer.close()
+  for (const name of await original.list(directory))
+    if (name !== 'lock') fileSystem.place(`${directory}/${name}`, original.contents(`${directory}/${name}`))
+
   await trimWal(directory, { before: 2, fileSystem })
+  await log.catchUp()
+  expect(await valuesOf(log.replay())).toBe('bcA')
   track(await openLog(fileSystem))
   await log.catchUp()
   await expect(replay.toArray()).rejects.toMatchObject(LOST)
+  expect(await storedEnd(fileSystem)).toBe(4)
+})
+
+it('a follower sees the replacement although power loss has undone its watermark', async () => {
+  const { fileSystem, replace } = await open('follower')
+  const watermark = Buffer.from(fileSystem.contents(`${directory}/watermark`))
+  await replace()
+  const image = fileSystem.killImage({ seed: 1 })
+  image.place(`${directory}/watermark`, watermark)
+  const log = track(await followWal(directory, { fileSystem: image, encoding: text() }))
+  expect(await valuesOf(log.replay())).toBe('bcA')
+})
+
+it('recovery and a backup lower the stored end after a kill at each step of truncateAfter()', async () => {
+  const fs = new SimulatedFileSystem()
+  const wal = track(await openLog(fs, { reserveBytes: 0 }))
+  await wal.appendBatch(['a', 'b', 'c'], { key: 'k' })
+  await wal.truncateBefore(2)
+  const images: SimulatedFileSystem[] = []
+  fs.onOperation = () => void images.push(fs.killImage({ seed: 1 }))
+  await wal.truncateAfter(2)
+  fs.onOperation = undefined
+
+  for (const fileSystem of images) {
+    await backupWal(directory, '/backup', { fileSystem })
+    await using recovered = await openLog(fileSystem, { reserveBytes: 0 })
+    expect(await valuesOf(recovered.replay({ key: 'k', from: 'start' }))).toMatch(/^bc?$/)
+    expect(await storedEnd(fileSystem)).toBe(recovered.lastIndex)
+    expect(await storedEnd(fileSystem, '/backup')).toBe(recovered.lastIndex)
+  }
 })

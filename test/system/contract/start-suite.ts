@@ -1,3 +1,4 @@
+import { Readable } from 'node:stream'
 import { firstValueFrom } from 'rxjs'
 import { expect, test } from 'vitest'
 import type { Entry, From, ReadableWal, Wal, WalError } from '../../../src/index.js'
@@ -84,6 +85,41 @@ export function startSuite(setUp: () => Promise<ReaderSetUp>, { canReset = true 
     await writer.truncateBefore(3)
     await catchUp(reader)
     for (const { name, source } of readers) expect(await outcomeOf(source), name).toBe('WAL_TRUNCATED')
+  })
+
+  const bounded: Record<string, Open> = {
+    ...replays,
+    'a tail with to': (log, options) => log.tail({ ...options, to: 3 }),
+    'SSE with to': (log, options) => log.readable({ ...options, as: 'sse', to: 3 }),
+  }
+
+  test.each([2, 4])('a read with an end fails if truncateBefore(%d) follows an append that it lacks', async index => {
+    const { writer, reader } = await setUp()
+    await writer.appendBatch([1, 2, 3], { key })
+    const [readers, endless] = [await openAll(reader, bounded), await openAll(reader, tails)]
+    await writer.append('snapshot', { key })
+    await writer.truncateBefore(index)
+    await catchUp(reader)
+
+    const error = { code: 'WAL_TRUNCATED', lost: 'before', message: expect.stringContaining('read again') }
+    for (const { name, source } of readers)
+      await expect(Readable.from(source).toArray(), name).rejects.toMatchObject(error)
+    for (const { name, source } of endless) expect([1, index], name).toContain(await outcomeOf(source))
+    expect(await outcomeOf(reader.replay())).toBe(index)
+  })
+
+  test('a read of a key that lacks its first version passes the replacement of another key', async () => {
+    const { writer, reader } = await setUp()
+    await writer.appendEntries([key, 'other', key].map(each => ({ key: each, data: 0 })))
+    await writer.truncateBefore(2)
+    const readers = (await openAll(reader, bounded)).filter(({ name }) => name.includes(key))
+    await writer.append('snapshot', { key: 'other' })
+    await writer.truncateBefore(3)
+    await catchUp(reader)
+    for (const { name, source } of readers) {
+      const items = await Readable.from(source).toArray()
+      expect(await outcomeOf(Readable.from(items)), name).toBe(3)
+    }
   })
 
   const removals = canReset ? (['truncateBefore', 'reset'] as const) : (['truncateBefore'] as const)
