@@ -25,6 +25,8 @@ interface Lifetime {
   removedAt: number
   /** A cursor that yielded the entry must fail after this, because its index can be reused. */
   replacedAt: number
+  /** See `Appended`. */
+  endAtTruncation?: number
 }
 
 /**
@@ -129,6 +131,8 @@ export class Model {
     const cut = { keptIndex: change.kind === 'reset' ? 0 : lastIndex, settledAt: Infinity }
     if (change.kind === 'truncateBefore') this.#trimmed = [...this.#trimmed, ...removed.map(({ entry }) => entry)]
     else this.#cuts.push(cut)
+    if (change.kind === 'truncateBefore' && !this.oracle.headMayAdvance)
+      for (const lifetime of removed) lifetime.endAtTruncation = lastIndex
     if (change.kind === 'reset') this.#trimmed = []
     this.#pendingTruncations++
     void Promise.allSettled([done?.then(markRemoved)]).then(() => {
@@ -201,6 +205,7 @@ export class Model {
           timestamp: entry.timestamp,
           mayBeErased: this.mayBeErased(entry.index),
           mayBeHidden: this.#hidden.has(entry.index),
+          endAtTruncation: this.lifetime(entry).endAtTruncation,
         })),
       serialOf: ({ index, data }) => {
         const known = this.#lifetimes.get(payloadName(data))

@@ -36,7 +36,8 @@ test.runIf(CAN_SHARE).each(SEEDS)('each reader delivers every entry from its sta
   const random = new Random(seed)
   const { directory, share } = sharedFixture()
   const maxEntries = random.pick(3, 8)
-  const options = { rotation: { maxEntries }, retention: { maxSegments: 1 + random.below(4), holdForConsumers: false } }
+  const retention = random.maybe(0.6, { maxSegments: 1 + random.below(4), holdForConsumers: false })
+  const options = { rotation: { maxEntries }, retention }
   const owning = deferred<Wal<unknown>>()
   const owner = await share({ ...options, onOwner: wal => owning.resolve(wal) })
   const owned = await owning.promise
@@ -67,6 +68,12 @@ test.runIf(CAN_SHARE).each(SEEDS)('each reader delivers every entry from its sta
     await Promise.all(appends)
   }
 
+  async function truncateBefore(index: number): Promise<void> {
+    if (retention === undefined)
+      for (const entry of entries.slice(0, index - 1)) entry.endAtTruncation ??= entries.length
+    await owned.truncateBefore(index)
+  }
+
   /** No append may be in flight, so that the record says exactly where the log ends. */
   function startReader(log: ReadableWal<unknown>, roundEnded: Promise<void>): void {
     const { shared } = internalsOf(log)!
@@ -93,7 +100,8 @@ test.runIf(CAN_SHARE).each(SEEDS)('each reader delivers every entry from its sta
       await turns(random.pick(0, 1, 50))
       const length = 1 + random.below(maxEntries * random.pick(1, 1, 5))
       await append(Array.from({ length }, () => random.pick(undefined, 'a', 'ab', 'b')))
-      if (random.chance(0.3)) await owned.truncateBefore(entries.length + 1 - random.below(length))
+      if (random.chance(retention ? 0.3 : 0.8))
+        await truncateBefore(Math.max(1, entries.length + 1 - random.below(length + maxEntries)))
     } finally {
       ended.resolve()
     }

@@ -3,6 +3,7 @@
  *
  *   A reader delivers every selected entry from its start on, once and in order, or it fails. 'start' and a timestamp may
  *   pass only entries that the log had at the call, and that were deleted before the first delivery (in reverse, the last).
+ *   A read with an end does not pass what truncateBefore() has deleted after an append that the read lacks.
  *
  * The expected entries come from the test's own history. The log supplies only the timing that no model can predict: how
  * far it had committed at the call, and how far it had deleted at a delivery. Callers check both against their models.
@@ -21,6 +22,8 @@ export interface Appended {
   mayBeErased: boolean
   /** It may be deleted, which hides it from the reads of its key. */
   mayBeHidden: boolean
+  /** Set if truncateBefore() deletes it, and retention cannot have come first. The log then reaches at least this index. */
+  endAtTruncation?: number | undefined
 }
 
 /** What the test knows about a log, for one read. */
@@ -51,7 +54,7 @@ export interface Pace {
 }
 
 export interface Fault {
-  kind: 'wrong-entry' | 'skipped-entry' | 'empty-replay' | 'needless-failure'
+  kind: 'wrong-entry' | 'skipped-entry' | 'missed-replacement' | 'empty-replay' | 'needless-failure'
   detail: string
 }
 
@@ -152,6 +155,8 @@ export class Reading<T> {
     if (skipped !== undefined) return { kind: 'skipped-entry', detail: `entry ${skipped.index} in ${this}` }
     if (this.#wasCut) return undefined
     if (this.#isEmptyReplay(entries)) return { kind: 'empty-replay', detail: `${this}` }
+    const replaced = this.#passedAtStart(entries).find(entry => this.#lacksReplacement(entry, entries))
+    if (replaced !== undefined) return { kind: 'missed-replacement', detail: `entry ${replaced.index} in ${this}` }
     if (this.#hasFailedNeedlessly(entries)) return { kind: 'needless-failure', detail: `${this}: ${this.error}` }
     return undefined
   }
@@ -231,6 +236,26 @@ export class Reading<T> {
     const serials = new Set(this.#delivered.map(({ serial }) => serial))
     const owed = entries.filter(entry => entry.index >= start && this.#selects(entry) && !this.#mayOmit(entry))
     return owed.filter(({ serial }) => !serials.has(serial))
+  }
+
+  /** The selected entries that the log had at the call, and that the read has passed at its start. */
+  #passedAtStart(entries: Appended[]): Appended[] {
+    const start = this.#startIndex(entries, this.#firstAtCall)
+    const firstDelivered = this.#delivered[0]?.index ?? Infinity
+    const omitted = entries.filter(({ index }) => index >= start && index < firstDelivered)
+    return omitted.filter(entry => this.#selects(entry) && !this.#mayOmit(entry) && this.#hasPassed(entry))
+  }
+
+  /** Whether truncateBefore() deleted this entry after an append that follows both the call and the end of the read. */
+  #lacksReplacement({ index, endAtTruncation = 0 }: Appended, entries: Appended[]): boolean {
+    const { live, from, to = Infinity, key } = this.#request
+    // If timestamps are out of order, the log cannot tell that the read would have started earlier.
+    const isOlder = (later: Appended) => typeof from === 'object' && later.timestamp < from.timestamp
+    if (entries.some(later => later.index > index && isOlder(later))) return false
+
+    const horizon = Math.max(this.#latestEnd, live ? to : 0)
+    const tooNew = entries.filter(entry => entry.index > horizon && entry.index <= endAtTruncation)
+    return tooNew.some(entry => key === undefined || entry.key === key)
   }
 
   /** Whether it is too late to deliver this entry. */

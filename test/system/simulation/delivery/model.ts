@@ -25,6 +25,8 @@ export interface Message extends Item {
   isRefused?: boolean
   /** When `truncateAfter()`, a crash or a restore removed it. */
   truncatedAt?: number
+  /** See `Appended`. */
+  endAtTruncation?: number
   /** Set once a compaction has begun that can erase it. */
   mayBeErased?: boolean
   erasedAt?: number | undefined

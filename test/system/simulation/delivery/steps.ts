@@ -26,6 +26,14 @@ export function stepsOf(service: Service): Steps {
     (options: T) =>
       service.isUp && step(options)
 
+  async function truncateBefore(wal: Service['wal'], index: number): Promise<void> {
+    const { firstIndex, committedIndex } = wal
+    const deleted = model.between(Math.max(firstIndex, service.truncatedBefore), index - 1)
+    service.truncatedBefore = Math.max(service.truncatedBefore, index)
+    await wal.truncateBefore(index)
+    if (plan.wal.retention === undefined) for (const message of deleted) message.endAtTruncation = committedIndex
+  }
+
   function clockStep({ byMs }: Actions['clockStep']): void {
     service.clockSteppedAt = clock.now
     service.timeBeforeStep = Date.now()
@@ -152,18 +160,13 @@ export function stepsOf(service: Service): Steps {
 
     truncateBefore: whileUp(({ fraction }) => {
       const index = indexAt(fraction)
-      service.truncatedBefore = Math.max(service.truncatedBefore, index)
-      return service.attempt('truncateBefore', () => service.wal.truncateBefore(index))
+      return service.attempt('truncateBefore', () => truncateBefore(service.wal, index))
     }),
 
     trimDeleted: whileUp(() => {
       const { wal } = service
       service.fullReads++
-      return service.attempt('truncateBefore', async () => {
-        const index = await wal.firstLiveIndex()
-        service.truncatedBefore = Math.max(service.truncatedBefore, index)
-        await wal.truncateBefore(index)
-      })
+      return service.attempt('truncateBefore', async () => truncateBefore(wal, await wal.firstLiveIndex()))
     }),
 
     truncateAfter: ({ count }) =>

@@ -83,6 +83,7 @@ function historyOf({ model }: Service): History<Payload> {
         key: message.key,
         timestamp: message.options.timestamp,
         mayBeErased: message.mayBeErased === true,
+        endAtTruncation: message.endAtTruncation,
         get mayBeHidden() {
           return message.deletes === 'key' || model.isDeleted(message)
         },
