@@ -6,6 +6,7 @@ import { Random } from './random.js'
 import { requests } from './requests/application.js'
 import { type Application, Run, type RunOptions, type Scenario } from './run.js'
 import { snapshots } from './snapshots/application.js'
+import { sweep } from './sweep/application.js'
 import { replaceFeedScheduler } from './world/feeds.js'
 
 const APPLICATIONS: Record<string, Application<object>> = {
@@ -15,6 +16,7 @@ const APPLICATIONS: Record<string, Application<object>> = {
   pino,
   projection,
   requests,
+  sweep,
 }
 
 export function applicationOf(name: string): Application<object> {

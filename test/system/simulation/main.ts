@@ -4,8 +4,10 @@
 //   npm run soak -- simulate --seed 7             one seed
 //   npm run soak -- simulate --seed 1 --count 50  consecutive seeds; --minutes also works here
 //   npm run soak -- simulate FILE...              stored scenarios
+//   npm run soak -- simulate --sweep 50           fails every 50th I/O call of a service; --seed chooses which
 //
 //   --application NAME  generates only this kind of application
+//   --only PATTERN      runs only the points of a sweep whose label matches
 //   --trace             prints the scenario and what happens
 //   --alarm PREFIX      ignores other alarms, and stops at the first run that raises this one
 //   --shrink            shrinks each failing scenario
@@ -25,6 +27,8 @@ const { values, positionals: files } = parseArgs({
     minutes: { type: 'string' },
     seed: { type: 'string' },
     count: { type: 'string' },
+    sweep: { type: 'string' },
+    only: { type: 'string' },
     application: { type: 'string' },
     trace: { type: 'boolean' },
     alarm: { type: 'string' },
@@ -40,16 +44,25 @@ const count = Number(values.count ?? (hasSize && values.minutes === undefined ? 
 if (!Number.isSafeInteger(firstSeed)) throw new TypeError('--seed must be an integer')
 if (!Number.isSafeInteger(count) || count < 1) throw new TypeError('--count must be a positive integer')
 if (!(minutes > 0)) throw new TypeError('--minutes must be a positive number')
+const stride = Number(values.sweep ?? 1)
+if (!Number.isSafeInteger(stride) || stride < 1) throw new TypeError('--sweep must be a positive integer')
 
 // Most of the cost of an error is its stack, and a run creates thousands of errors.
 if (!values.trace) Error.stackTraceLimit = 0
 installVirtualTime()
 const { generate, simulate } = await import('./applications.js')
 const { shrink } = await import('./shrink.js')
+const { faultPoints } = await import('./sweep/application.js')
 
-function* scenarios(): Generator<[label: string, scenario: Scenario]> {
+async function* scenarios(): AsyncGenerator<[label: string, scenario: Scenario]> {
   for (const file of files) yield [file, JSON.parse(readFileSync(file, 'utf8'))]
   if (files.length > 0) return
+
+  if (values.sweep !== undefined) {
+    const wanted = new RegExp(values.only ?? '')
+    for await (const point of faultPoints(stride, firstSeed)) if (wanted.test(point[0])) yield point
+    return
+  }
 
   const deadline = real.now() + minutes * MINUTE
   for (let seed = firstSeed; seed - firstSeed < count && real.now() < deadline; seed++)
@@ -66,7 +79,7 @@ function format(scenario: Scenario): string {
 }
 
 let [runs, failures, simulatedMs] = [0, 0, 0]
-for (const [label, scenario] of scenarios()) {
+for await (const [label, scenario] of scenarios()) {
   if (values.trace) console.log(format(scenario))
   const run = await simulate(scenario, { trace: values.trace, stopAt: values.alarm })
   runs++
