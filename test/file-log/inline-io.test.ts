@@ -87,6 +87,15 @@ describe.each(['read', 'write'] as const)('an inline %s', operation => {
 })
 
 describe('inline reads', () => {
+  it('return the entries that getMany() was called with if its array changes during their pause', async () => {
+    const { disk, wal } = await setUp()
+    disk.latencyMs = 0.25
+    const indexes = [...SCATTERED]
+    const reading = wal.getMany(indexes)
+    indexes.fill(1)
+    expect((await reading).map(({ index }) => index)).toEqual(SCATTERED)
+  })
+
   it('let the event loop run at the time budget, and then continue', async () => {
     const { disk, read } = await setUp()
     disk.latencyMs = 0.25
