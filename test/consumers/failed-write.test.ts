@@ -1,0 +1,49 @@
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+import { openLog } from '../helpers/open-log.js'
+import { turns } from '../helpers/waiting.js'
+
+describe.each(['EIO', 'ENOSPC'] as const)('an idle run whose checkpoint write has failed with %s', error => {
+  async function setUp() {
+    const [fs, clock] = [new SimulatedFileSystem(), new ManualClock()]
+    const wal = await openLog(fs, { clock, reserveBytes: 0, logger: fakeLogger().logger })
+    onTestFinished(() => wal.close())
+    async function passSeconds(count: number) {
+      for (let second = 0; second < count; second++) await turns().then(() => clock.advance(1000))
+      await turns()
+    }
+
+    const consumer = wal.consumer('mailer')
+    const running = consumer.run(() => undefined)
+    await passSeconds(1)
+    const stored: number[] = []
+    consumer.on('checkpoint', index => stored.push(index))
+    const fault = fs.failNth(1, { error, sticky: true, filter: ({ path }) => path.includes('mailer') })
+    await consumer.waitForProcessed(await wal.append('first'))
+    await passSeconds(5)
+    expect([fault.fired > 0, stored]).toEqual([true, []])
+    return { fs, wal, consumer, running, stored, fault, passSeconds }
+  }
+
+  it('stores it once the fault has ended, and continues', async () => {
+    const { fs, wal, consumer, running, stored, passSeconds } = await setUp()
+    fs.clearFaults()
+    await passSeconds(3)
+    expect(stored).toEqual([1])
+
+    await consumer.waitForProcessed(await wal.append('second'))
+    await Promise.all([consumer.drain(), running])
+  })
+
+  it('stops trying when it is closed', async () => {
+    const { fs, consumer, running, fault, passSeconds } = await setUp()
+    await Promise.allSettled([consumer.close(), running])
+    await passSeconds(1)
+    const { fired } = fault
+    await passSeconds(5)
+    fs.clearFaults()
+    expect(fault.fired).toBe(fired)
+  })
+})
