@@ -13,6 +13,8 @@ const OUTPUT = 'build/soak'
 const PROGRAMS = ['crash', 'fuzz', 'kills', 'mutants', 'repair']
 const CRASH = 'node --single-threaded-gc build/crash/test/system/crash/main.js'
 const MATRICES = ['loaders', 'streams', 'bundlers', 'runtimes', 'types', 'package-managers']
+/** Together they fail each I/O call of the simulator's service. */
+const SWEEP_JOBS = 100
 /** A job that runs this long has hung, and fails. */
 const JOB_TIMEOUT_MS = 20 * 60_000
 
@@ -46,6 +48,11 @@ const STEPS = {
       }),
     )
   },
+  sweep: () =>
+    Array.from(
+      { length: SWEEP_JOBS },
+      (_, job) => `node scripts/soak.mjs simulate --sweep ${SWEEP_JOBS} --seed ${firstSeed + job}`,
+    ),
   claims: () => seed => `${CRASH} --only claims --minutes ${seconds / 60} --seed ${seed}`,
   corruption: () => seed =>
     `node build/crash/test/system/crash/structure/main.js --count ${seconds * 100} --seed ${seed}`,

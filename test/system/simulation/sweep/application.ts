@@ -23,7 +23,7 @@ export const sweep: Application<Plan> = {
   weight: 0,
   generate: random => random.pick(...PLANS),
   run: (plan, run) => new Script(new World(plan, run)).run(),
-  required: ['lagging', 'options', 'name', 'nth', 'course'],
+  required: ['lagging', 'options', 'name', 'nth', 'course', 'pathAtRestart'],
 }
 
 /**
@@ -100,6 +100,7 @@ class Script {
     await this.#stop()
 
     this.#absent = undefined
+    this.#world.hasRestarted = true
     await this.#upload(6, 7)
     await this.#repeat('backup', ({ wal }) => wal.backup((this.#backup = `/backup-${Math.floor(clock.now)}`)))
     await this.#catchUp()
@@ -165,6 +166,7 @@ class Script {
           this.#service = new Service(this.#world)
           await this.#service.start(this.#absent)
         }
+        this.#service.judgeRetention()
         this.#obstacle = name
         return await call(this.#service)
       } catch (error) {

@@ -11,8 +11,15 @@ export interface Plan {
   /** The only holder with a backlog at the restart. A second one would hide that this hold was lost. */
   lagging: Holder
   options: WalOptions
-  /** `name` is one of `FAULTS`, and `nth` counts the calls that it can hit. */
-  fault?: { name: string; nth: number; course: (typeof COURSES)[number] }
+  fault?: {
+    /** One of `FAULTS`. */
+    name: string
+    /** Counts the calls that this fault can hit. */
+    nth: number
+    course: (typeof COURSES)[number]
+    /** Counts only the calls on this path after the restart, so that a stored scenario outlasts changes to other I/O. */
+    pathAtRestart?: string
+  }
 }
 
 export const PLANS: readonly Plan[] = [

@@ -101,10 +101,10 @@ export class Service {
     this.#world.judgeEntries('upload', values, stream.firstIndex, stream.lastIndex)
   }
 
-  /** Why the running parts are not yet up to date and healthy. */
-  unfinished(): string[] {
-    const { acknowledged, received, view, snapshotIndex } = this.#world
-    const progress: Record<Part, number> = {
+  /** The last index that each part has processed. */
+  get #progress(): Record<Part, number> {
+    const { received, view, snapshotIndex } = this.#world
+    return {
       mailer: received.mailer.size,
       webhooks: received.webhooks.size,
       view: view.rows.length,
@@ -112,6 +112,19 @@ export class Service {
       shipper: this.#shipper?.shippedIndex ?? -1,
       follower: this.#followedIndex,
     }
+  }
+
+  /** Retention must keep what a holder still needs, also while that is not running. The others report their own gaps. */
+  judgeRetention(): void {
+    const { firstIndex } = this.wal
+    for (const holder of ['mailer', 'webhooks', 'view'] as const)
+      if (firstIndex > this.#progress[holder] + 1)
+        this.#world.run.alarm(`safety:${holder}:deleted`, `before ${firstIndex}`)
+  }
+
+  /** Why the running parts are not yet up to date and healthy. */
+  unfinished(): string[] {
+    const [progress, { acknowledged }] = [this.#progress, this.#world]
     const behind = [...this.#parts.keys()].filter(part => progress[part] < acknowledged.length)
     return [...behind.map(part => `${part} is at ${progress[part]}`), ...health(this.wal).reasons]
   }

@@ -27,6 +27,7 @@ export class World {
   readonly received = { mailer: new Set<string>(), webhooks: new Set<string>() }
   readonly view = { position: null as string | null, rows: [] as string[] }
   snapshotIndex = 0
+  hasRestarted = false
   /** When the first call failed. */
   faultAt: number | undefined
   readonly #fault: InjectedFault | undefined
@@ -40,10 +41,12 @@ export class World {
     this.#fault = plan.fault && this.#inject(plan.fault)
   }
 
-  #inject({ name, nth, course }: NonNullable<Plan['fault']>): InjectedFault {
+  #inject({ name, nth, course, pathAtRestart }: NonNullable<Plan['fault']>): InjectedFault {
     const { fault } = FAULTS.find(kind => kind.name === name)!
-    let onlyPath: string | undefined
-    const filter = (call: SimulatedOperation) => fault.filter!(call) && call.path === (onlyPath ?? call.path)
+    let onlyPath = pathAtRestart
+    const isArmed = () => this.hasRestarted || pathAtRestart === undefined
+    const filter = (call: SimulatedOperation) =>
+      isArmed() && fault.filter!(call) && call.path === (onlyPath ?? call.path)
     const injected = new InjectedFault({ ...fault, filter, sticky: course.endsWith('for-a-while') }, nth)
     injected.onFire = ({ kind, path }) => {
       this.run.trace('FAULT', kind, path)
