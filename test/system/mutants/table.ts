@@ -16,6 +16,7 @@ import { INVARIANTS } from './tables/invariants.js'
 import { JETSTREAM } from './tables/jetstream.js'
 import { KEY_CURSOR } from './tables/key-cursor.js'
 import { KEYS } from './tables/keys.js'
+import { KINDS } from './tables/kinds.js'
 import { LOG } from './tables/log.js'
 import { OVERLAPS } from './tables/overlaps.js'
 import { PROJECTIONS } from './tables/projections.js'
@@ -47,6 +48,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...JETSTREAM,
   ...KEY_CURSOR,
   ...KEYS,
+  ...KINDS,
   ...LOG,
   ...OVERLAPS,
   ...READING,
