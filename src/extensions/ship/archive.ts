@@ -70,6 +70,12 @@ export interface LoadedObject extends ObjectMetadata {
   payload: Buffer
 }
 
+/** The part of an object's metadata that is cached. */
+interface ObjectSummary {
+  extents: LocatedExtent[]
+  restorableSequences: number[]
+}
+
 export const OBJECTS_PREFIX = 'objects/'
 /** The numbers of uploads that compaction merges into one object. */
 export const BLOCK_WIDTHS = [16, 256, 4096] as const
@@ -137,7 +143,7 @@ export class Archive {
   readonly #unreadable = new Map<string, Hole>()
   /** The listed size of each object that has failed one read. */
   readonly #suspects = new Map<string, number>()
-  readonly #extents = new WeakMap<ObjectRef, LocatedExtent[]>()
+  readonly #summaries = new WeakMap<ObjectRef, ObjectSummary>()
   #logId: string | undefined
 
   constructor(store: ArchiveStore, options: ArchiveOptions & CodecOptions & StoreClientOptions) {
@@ -317,6 +323,11 @@ export class Archive {
     }
   }
 
+  /** Like `read()`, but resolves with undefined if the object is missing or corrupt, and records no hole. */
+  tryRead(object: ObjectRef, part?: 'metadata' | 'all'): Promise<LoadedObject | undefined> {
+    return this.read(object, part).catch(error => (error instanceof StaleListing ? undefined : Promise.reject(error)))
+  }
+
   async #download(object: ObjectRef, length: number): Promise<Buffer> {
     const { name } = object
     const bytes = await (length < object.bytes ? this.client.getPrefix(name, length) : this.client.get(name, length))
@@ -335,21 +346,31 @@ export class Archive {
 
   /** The readable extents uploaded under the sequence numbers `first` to `last`, in upload order. */
   async extents(first: number, last: number): Promise<LocatedExtent[]> {
+    return (await this.#summarize(first, last))
+      .flatMap(({ extents }) => extents)
+      .filter(({ sequence }) => sequence >= first && sequence <= last)
+  }
+
+  /** The sequence numbers of the restorable points in the readable objects up to `last`, in order. */
+  async restorableSequences(last: number): Promise<number[]> {
+    return (await this.#summarize(this.firstSequence, last)).flatMap(({ restorableSequences }) => restorableSequences)
+  }
+
+  async #summarize(first: number, last: number): Promise<ObjectSummary[]> {
     const objects = this.range(first, last).filter(object => !isClaim(object))
-    const uncached = objects.filter(object => !this.#extents.has(object))
-    const load = async (object: ObjectRef) => ({ object, extents: (await this.read(object)).extents })
-    for await (const { object, extents } of prefetch(uncached, this.concurrency, load)) {
+    const uncached = objects.filter(object => !this.#summaries.has(object))
+    const load = async (object: ObjectRef) => ({ object, ...(await this.read(object)) })
+    for await (const { object, extents, points } of prefetch(uncached, this.concurrency, load)) {
       const located: LocatedExtent[] = []
       let payloadOffset = 0
       for (const extent of extents) {
         located.push({ ...extent, object, payloadOffset })
         payloadOffset += extent.end.offset - extent.start
       }
-      this.#extents.set(object, located)
+      const restorableSequences = points.filter(isRestorable).map(({ sequence }) => sequence)
+      this.#summaries.set(object, { extents: located, restorableSequences })
     }
-    return objects
-      .flatMap(object => this.#extents.get(object)!)
-      .filter(({ sequence }) => sequence >= first && sequence <= last)
+    return objects.map(object => this.#summaries.get(object)!)
   }
 
   /** The nearest readable restore point that matches, starting at `sequence`. */
@@ -376,11 +397,11 @@ export class Archive {
   }
 
   /**
-   * The newest restorable point. Passing the same `lastSequence` on every retry keeps a slow reader from chasing
-   * a busy shipper. It is ignored once its point has been pruned.
+   * The newest restorable point, or with `salvage`, the newest of any kind. Passing the same `lastSequence` on every
+   * retry keeps a slow reader from chasing a busy shipper. It is ignored once its point has been pruned.
    */
-  async newestPoint(lastSequence = this.lastSequence, isSalvage = false): Promise<RestorePoint> {
-    const matches = (point: RestorePoint) => isSalvage || isRestorable(point)
+  async newestPoint(lastSequence = this.lastSequence, { salvage = false } = {}): Promise<RestorePoint> {
+    const matches = (point: RestorePoint) => salvage || isRestorable(point)
     let point = await this.findPoint(lastSequence, 'backward', matches)
     if (point === undefined || point.base < this.firstSequence)
       point = await this.findPoint(this.lastSequence, 'backward', matches)
@@ -426,9 +447,7 @@ export class Archive {
   async oldestCopyTime(): Promise<number | undefined> {
     for (const object of this.obsolete.filter(object => object.last < this.firstSequence && !isClaim(object))) {
       // A pruned object may be deleted at any moment, and is not a hole then.
-      const loaded = await this.read(object).catch(error =>
-        error instanceof StaleListing ? undefined : Promise.reject(error),
-      )
+      const loaded = await this.tryRead(object)
       if (loaded?.extents[0] !== undefined) return loaded.extents[0].uploadedAt
     }
     for (const { first, last } of this.objects) {

@@ -11,6 +11,7 @@ import {
   objectsOf,
   storeRule,
 } from './archive.js'
+import { uploadedAfter } from './backlog.js'
 import { checkSegment } from './intact.js'
 import { type Loss, lossesInPlan, type PlannedSegment, planRestore, unrepairedLosses } from './plan.js'
 import type { ArchiveStore } from './store.js'
@@ -165,5 +166,6 @@ async function summarize(
     newestAt: point.time,
     oldestCopyAt: (await archive.oldestCopyTime()) ?? point.time,
     expired,
+    unfinished: point.partial !== false || hasEntries(await uploadedAfter(archive, point, lastSequence)),
   }
 }
