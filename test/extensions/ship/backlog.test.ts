@@ -161,7 +161,11 @@ describe('an unfinished backlog that cannot extend the shipped state', () => {
   it('does not count as shipped if it has stubs, and is reported as lost', async () => {
     const { fixture, shipper } = await erasedBacklog()
     expect(shipper.shippedIndex).toBe(1)
-    expect(await verifyArchive(fixture.store, { full: true })).toMatchObject({ ok: true, unfinished: true, lastIndex: 1 })
+    expect(await verifyArchive(fixture.store, { full: true })).toMatchObject({
+      ok: true,
+      unfinished: true,
+      lastIndex: 1,
+    })
     expect(await fixture.restore()).toMatchObject({ lastIndex: 1, lostRanges: [{ firstIndex: 2, lastIndex: 7 }] })
     expect(await fixture.restore({ index: 1 })).toMatchObject({ lostRanges: [] })
     expect(await fixture.restore({ salvage: true })).toMatchObject({ lastIndex: 7 })
@@ -272,6 +276,17 @@ describe('a shipper in another process beside compact()', () => {
     await expect(fixture.restore({ at })).rejects.toMatchObject({ code: 'WAL_NOT_FOUND' })
   })
 
+  it('meets no stubs while a failing watermark write hides their deletion', async () => {
+    const { fixture, wal, shipper, now } = await followedLog()
+    await now()
+    fixture.fs.failNth(1, { filter: ({ kind, path }) => kind === 'write' && path.endsWith('/watermark'), sticky: true })
+    await expect(summarize(wal, 'ada')).rejects.toMatchObject({ code: 'WAL_IO' })
+    await shipper.flush()
+    fixture.fs.clearFaults()
+    const restored = await fixture.restored()
+    expect(await readAll(restored)).toHaveLength(restored.lastIndex)
+  })
+
   it('reports what it has uploaded if it never catches up', async () => {
     const { fixture, wal, shipper, now } = await followedLog()
     await now()
@@ -308,7 +323,12 @@ describe('a refresh', () => {
     /** The refresh becomes due while an upload is stuck, so the next upload has both it and a backlog. */
     const outage = async (work: () => Promise<unknown>) => {
       await wal.append('last')
-      fixture.duringUpload(() => fixture.timestamp().then(work).then(() => fixture.clock.advance(2 * DAY_MS)))
+      fixture.duringUpload(() =>
+        fixture
+          .timestamp()
+          .then(work)
+          .then(() => fixture.clock.advance(2 * DAY_MS)),
+      )
       await shipper.flush()
     }
     return { fixture, wal, shipper, outage }
@@ -398,15 +418,18 @@ describe('a disk snapshot that starts after an unfinished upload of the lost mac
     await expectOwnEntries(fixture, snapshot)
   })
 
-  it.each([false, true])('does not adopt the stubs of entries that it has (with stubs of its own: %s)', async hasStubs => {
-    const { fixture, wal } = await newLog(SMALL_SEGMENTS)
-    await (await fixture.ship(wal)).close()
-    await wal.append('address', { key: 'bob' })
-    await grow(wal, 18, 'ada')
-    if (hasStubs) await summarize(wal, 'bob')
-    const image = fixture.fs.killImage({ seed: 0 })
-    await summarize(wal, 'ada')
-    await fixture.shipPart(wal, 3)
-    await expectOwnEntries(fixture, await fixture.open({ directory: wal.directory }, image))
-  })
+  it.each([false, true])(
+    'does not adopt the stubs of entries that it has (with stubs of its own: %s)',
+    async hasStubs => {
+      const { fixture, wal } = await newLog(SMALL_SEGMENTS)
+      await (await fixture.ship(wal)).close()
+      await wal.append('address', { key: 'bob' })
+      await grow(wal, 18, 'ada')
+      if (hasStubs) await summarize(wal, 'bob')
+      const image = fixture.fs.killImage({ seed: 0 })
+      await summarize(wal, 'ada')
+      await fixture.shipPart(wal, 3)
+      await expectOwnEntries(fixture, await fixture.open({ directory: wal.directory }, image))
+    },
+  )
 })
