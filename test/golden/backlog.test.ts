@@ -42,8 +42,10 @@ function copyOf(name: string) {
 
 describe('an archive of release 0.1 with an unfinished backlog', () => {
   if (process.env['WALRUS_GOLDEN'] === 'backlog') {
-    beforeAll(() => write('truncated', wal => wal.truncateBefore(3)))
-    beforeAll(() => write('erased', wal => wal.compact({ upTo: 5 })))
+    beforeAll(async () => {
+      await write('truncated', wal => wal.truncateBefore(3))
+      await write('erased', wal => wal.compact({ upTo: 5 }))
+    })
   }
 
   it.each<[string, RestoreOptions, string[], object[]]>([

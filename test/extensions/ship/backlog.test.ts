@@ -131,7 +131,7 @@ describe('an unfinished backlog that only adds entries', () => {
     await wal.truncateBefore(2)
     const outage = deferred<void>()
     const resumed = once(wal, 'resume')
-    fixture.store.before = () => (shipper.shippedIndex > 30 ? resumed : outage.promise)
+    fixture.store.before = () => (shipper.stats().objects > 10 ? resumed : outage.promise)
     wal.once('pause', () => outage.resolve())
     grow(wal, 55).catch(() => {}) // The full log can refuse an append.
     await outage.promise

@@ -1,5 +1,6 @@
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { Archive } from '../../../src/extensions/ship/archive.js'
+import { BacklogSimulation } from './backlog-simulation.js'
 import { Simulation } from './simulation.js'
 
 // For a long run: npm run soak -- all --minutes 10 archive
@@ -8,6 +9,13 @@ const shortSeeds = Array.from({ length: Number(process.env['SEEDS'] ?? 1) }, (_,
 
 it.each(shortSeeds)('restores exactly through three weeks with an incident on each day (seed %d)', async seed => {
   await new Simulation(seed, { isEventful: true }).run(21)
+})
+
+// Eight consecutive seeds cover every setup.
+const backlogSeeds = Array.from({ length: Math.max(8, shortSeeds.length) }, (_, i) => seed + i)
+
+it.each(backlogSeeds)('restores the live entries after any object of a backlog (seed %d)', async seed => {
+  await new BacklogSimulation(seed).run(4)
 })
 
 describe('a simulated year', { timeout: 600_000 }, () => {
