@@ -18,6 +18,7 @@ import { LogWriter } from '../../../src/log/writing/log-writer.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { directory, openLog } from '../../helpers/open-log.js'
 import { turns } from '../../helpers/waiting.js'
+import { CountingFileSystem } from '../guard/counting-file-system.js'
 
 const COUNT = 20
 const SALE = { item: 'tea' }
@@ -125,6 +126,18 @@ test('an export parses no entry, and neither it nor a replay or a consumer makes
   void wal.consumer('mailer').run(() => {})
   await wal.waitForProcessed('mailer', COUNT)
   expect(refs.mock.results.map(({ value }) => value.length)).toEqual([COUNT, COUNT, COUNT])
+})
+
+test.each([1, 500])('a recovery loop over getSync() reads ahead, in commits of %i entries', async batchSize => {
+  const counting = new CountingFileSystem(new SimulatedFileSystem())
+  const writer = await openLog(counting.fileSystem, { encoding: json() })
+  while (writer.lastIndex < 1000) await writer.appendBatch(Array(batchSize).fill(SALE))
+  await writer.close()
+
+  await using wal = await openLog(counting.fileSystem, { encoding: json() })
+  counting.clear()
+  for (let index = 1; index <= 1000; index++) wal.getSync(index)
+  expect(counting.calls(/^read/)).toBeLessThan(50)
 })
 
 test.each(['sse', 'entries'] as const)('live readers of %s share the decoding of headers', async as => {
