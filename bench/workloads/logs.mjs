@@ -12,6 +12,8 @@ import { loadMovies } from '../lib/records.mjs'
 const PROGRAMS = fileURLToPath(new URL('../lib/logs', import.meta.url))
 const GO_LOGS = ['raft-wal', 'tidwall/wal']
 const LOGS = [...Object.keys(logStores), ...GO_LOGS]
+/** Hypercore would take longer than all the others together. */
+const FIRST_PASS_LOGS = LOGS.filter(name => name !== 'Hypercore')
 const STEP_MS = 250
 const UNLIMITED = 1e9
 const TRACED_APPENDS = 50
@@ -24,11 +26,12 @@ async function commandOf(name, context) {
   return [join(await context.fixture('go', build), 'main')]
 }
 
-async function start(name, context, { directory = mkdtempSync(join(context.directory, 'log-')), wrapper = [] } = {}) {
+async function start(name, context, options = {}) {
+  const { directory = mkdtempSync(join(context.directory, 'log-')), wrapper = [], env } = options
   const records = join(context.directory, 'records')
   writeFileSync(records, Array.from(loadMovies(), movie => JSON.stringify(movie)).join('\n'))
   const [command, ...args] = [...wrapper, ...(await commandOf(name, context)), name, directory, records, context.root]
-  const child = spawn(command, args, { stdio: ['pipe', 'pipe', 'inherit'] })
+  const child = spawn(command, args, { stdio: ['pipe', 'pipe', 'inherit'], env: { ...process.env, ...env } })
   child.on('exit', code => assert.equal(code, 0, `${name} has failed`))
   const answers = createInterface(child.stdout)
   return {
@@ -38,6 +41,7 @@ async function start(name, context, { directory = mkdtempSync(join(context.direc
       const [count, cpuMs] = answer.split(' ').map(Number)
       return { count, cpuMs }
     },
+    peakMiB: () => /VmHWM:\s*(\d+)/.exec(readFileSync(`/proc/${child.pid}/status`, 'utf8'))[1] / 1024,
     stop() {
       child.stdin.end()
       return once(child, 'exit')
@@ -45,15 +49,18 @@ async function start(name, context, { directory = mkdtempSync(join(context.direc
   }
 }
 
-/** Opens a log that an earlier process has filled, and compares all of its bytes. */
-async function startFilled(name, context) {
-  const limit = 1000 * context.scaled(50)
-  const directory = await context.fixture('movies', async directory => {
+/** Returns the directory of a closed log with `limit` records. */
+function filled(name, context, limit) {
+  return context.fixture(`movies-${limit}`, async directory => {
     const writer = await start(name, context, { directory })
     await writer.run('batches', { limit })
     await writer.stop()
   })
-  const log = await start(name, context, { directory })
+}
+
+/** Opens a log that an earlier process has filled, and compares all of its bytes. */
+async function startFilled(name, context, limit = 1000 * context.scaled(50)) {
+  const log = await start(name, context, { directory: await filled(name, context, limit) })
   assert.equal((await log.run('verify')).count, limit)
   return log
 }
@@ -97,6 +104,40 @@ function timed(job, title, { open = start, limit, names, warmUpMs } = {}) {
   return { name: `logs-${job}`, title, unit: 'entries/s', warmUpMs, ...forEachLog(setUp, names) }
 }
 
+/** A recovery: in each round, a new process opens a log of 100 MB and reads it once. Returns rows for CPU time and memory. */
+function firstPass(ourJob, title) {
+  const measuring = figure =>
+    async function setUp(name, context) {
+      const limit = 1000 * context.scaled(250)
+      const verified = await startFilled(name, context, limit)
+      await verified.stop()
+      const directory = await filled(name, context, limit)
+
+      return async () => {
+        const log = await start(name, context, { directory, env: { TIDWALL_DEFAULTS: '1' } })
+        const { count, cpuMs } = await log.run(name === 'walrus-wal' ? ourJob : 'pass', { limit })
+        assert.equal(count, limit)
+        const value = figure === 'cpu' ? cpuMs : log.peakMiB()
+        await log.stop()
+        return value
+      }
+    }
+
+  const name = `logs-first-${ourJob}`
+  return [
+    { name, title, unit: 'ms CPU', warmUpMs: 0, ...forEachLog(measuring('cpu'), FIRST_PASS_LOGS) },
+    {
+      name: `${name}-memory`,
+      title: 'Its peak memory, including the runtime',
+      unit: 'MiB',
+      warmUpMs: 0,
+      maxRounds: 3,
+      skip: () => process.platform !== 'linux' && 'needs Linux',
+      ...forEachLog(measuring('memory'), FIRST_PASS_LOGS),
+    },
+  ]
+}
+
 export const logs = [
   {
     name: 'logs-syncs',
@@ -108,9 +149,14 @@ export const logs = [
   },
   timed('callers', '64 callers'),
   timed('grouped', '64 callers, peers batched by hand'),
-  timed('lone', 'One caller', { warmUpMs: 2000 }),
+  timed('lone', 'One caller, which raft-wal and tidwall/wal block', { warmUpMs: 2000 }),
   timed('batches', 'Awaited batches of 1,000', { limit: 100_000 }),
   timed('bulk', 'Bulk import', { limit: 100_000 }),
-  timed('replay', 'Replay', { open: startFilled }),
-  timed('get', 'Random reads', { open: startFilled, names: LOGS.filter(name => name !== 'rocksdb-js') }),
+  ...firstPass('pass', 'First pass of a new process over 100 MB, with `replay().chunks()`'),
+  ...firstPass('loop', "The same pass with the README's `getSync()` loop"),
+  timed('replay', 'Warm replay of 20 MB, which tidwall/wal serves from its heap with `NoCopy`', { open: startFilled }),
+  timed('get', 'Warm random reads, also with `NoCopy`', {
+    open: startFilled,
+    names: LOGS.filter(name => name !== 'rocksdb-js'),
+  }),
 ]

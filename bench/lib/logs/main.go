@@ -33,7 +33,11 @@ func must(err error) {
 }
 
 func openTidwall(directory string) store {
-	log, err := tidwall.Open(directory, &tidwall.Options{NoCopy: true, SegmentCacheSize: 4})
+	options := &tidwall.Options{NoCopy: true, SegmentCacheSize: 4}
+	if os.Getenv("TIDWALL_DEFAULTS") != "" {
+		options = tidwall.DefaultOptions
+	}
+	log, err := tidwall.Open(directory, options)
 	must(err)
 	last, err := log.LastIndex()
 	must(err)
@@ -178,6 +182,8 @@ func (r *round) run(job string) {
 		r.repeat(func() { r.writeBatch(10_000) })
 	case "verify":
 		r.replay(bytes.Equal)
+	case "pass":
+		r.replay(resembles)
 	case "replay":
 		r.repeat(func() { r.replay(resembles) })
 	case "get":
@@ -204,10 +210,11 @@ func cpuMs() float64 {
 
 func main() {
 	open := map[string]func(string) store{"tidwall/wal": openTidwall, "raft-wal": openRaftWal}[os.Args[1]]
-	log := open(os.Args[2])
 	input, err := os.ReadFile(os.Args[3])
 	must(err)
 	records := bytes.Split(input, []byte("\n"))
+	cpuAtStart := cpuMs()
+	log := open(os.Args[2])
 
 	for {
 		var job string
@@ -217,7 +224,7 @@ func main() {
 		}
 		r := round{log: log, records: records, deadline: time.Now().Add(time.Duration(ms) * time.Millisecond), limit: limit}
 		r.run(job)
-		fmt.Println(r.count.Load(), cpuMs())
+		fmt.Println(r.count.Load(), cpuMs()-cpuAtStart)
 	}
 	must(log.close())
 }

@@ -1,17 +1,19 @@
 // Usage: node main.mjs STORE DIRECTORY RECORDS_FILE ROOT
 // For each input line "JOB MS LIMIT", runs that job until the time or the number of records is reached, and prints
-// "RECORDS TOTAL_CPU_MS". main.go does the same for the logs in Go.
+// "RECORDS CPU_MS", where the CPU time starts before the log is opened. main.go does the same for the logs in Go.
 import { readFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { random, times } from '../data.mjs'
-import { logStores } from './stores.mjs'
+import { libraries, logStores } from './stores.mjs'
 
 const CALLERS = 64
 const [name, directory, recordsFile, root] = process.argv.slice(2)
 const records = Array.from(readFileSync(recordsFile, 'utf8').split('\n'), line => Buffer.from(line))
 const recordAt = offset => records[offset % records.length]
-const log = await logStores[name](directory, root)
+const library = await libraries[name](root)
+const cpuAtStart = process.cpuUsage()
+const log = await logStores[name](directory, library)
 
 const round = { count: 0, limit: 0, deadline: 0 }
 const isOver = () => round.count >= round.limit || performance.now() > round.deadline
@@ -64,6 +66,11 @@ const jobs = {
       if (!recordAt(round.count++).equals(data)) throw new Error(`${name}: record ${round.count - 1} is wrong`)
     }, isOver)
     stored = round.count
+    await log.prepareGets?.()
+  },
+  pass: () => log.replay(data => spotCheck(round.count++, data), isOver),
+  loop() {
+    for (; round.count < round.limit; round.count++) spotCheck(round.count, log.get(round.count))
   },
   async replay() {
     while (!isOver()) await log.replay(data => spotCheck(round.count++ % stored, data), isOver)
@@ -86,7 +93,7 @@ for await (const line of createInterface(process.stdin)) {
   const [job, ms, limit] = line.split(' ')
   Object.assign(round, { count: 0, limit: Number(limit), deadline: performance.now() + Number(ms) })
   await jobs[job]()
-  const { user, system } = process.cpuUsage()
+  const { user, system } = process.cpuUsage(cpuAtStart)
   console.log(`${round.count} ${(user + system) / 1000}`)
 }
 await log.close()

@@ -16,9 +16,17 @@ function syncFile(path) {
   return fdatasync(descriptors.get(path))
 }
 
+/** Loading is a step of its own, so that the time of a first pass can leave it out. */
+export const libraries = {
+  'walrus-wal': root => importBuild(root),
+  'rocksdb-js': () => import('@harperfast/rocksdb-js'),
+  Hypercore: () => import('hypercore'),
+  'async-append-only-log': () => import('async-append-only-log'),
+}
+
 export const logStores = {
-  async 'walrus-wal'(directory, root) {
-    const wal = await (await importBuild(root)).openWal(directory)
+  async 'walrus-wal'(directory, { openWal }) {
+    const wal = await openWal(directory)
     return {
       append: record => wal.append(record),
       write: records => wal.appendBatch(records),
@@ -31,8 +39,7 @@ export const logStores = {
     }
   },
 
-  async 'rocksdb-js'(directory) {
-    const { RocksDatabase } = await import('@harperfast/rocksdb-js')
+  async 'rocksdb-js'(directory, { RocksDatabase }) {
     const db = RocksDatabase.open(directory, { disableWAL: true, transactionLogMaxSize: 2 ** 30 })
     const log = db.useLog('log')
     const path = join(log.path, '1.txnlog')
@@ -54,8 +61,7 @@ export const logStores = {
     }
   },
 
-  async Hypercore(directory) {
-    const { default: Hypercore } = await import('hypercore')
+  async Hypercore(directory, { default: Hypercore }) {
     const core = new Hypercore(directory)
     await core.ready()
     return {
@@ -76,16 +82,15 @@ export const logStores = {
     }
   },
 
-  async 'async-append-only-log'(directory) {
-    const { default: open } = await import('async-append-only-log')
+  async 'async-append-only-log'(directory, { default: open }) {
     const log = open(join(directory, 'log'), { writeTimeout: 1 })
     const [append, drained] = [promisify(log.append), () => new Promise(resolve => log.onDrain(resolve))]
     const scan = (options, write) => new Promise(end => log.stream(options).pipe({ paused: false, write, end }))
     await drained()
-    // It addresses a record by its position in the file. The scan also fills its cache, so get() answers synchronously.
     const positions = []
-    if (log.since.value >= 0) await scan({ values: false }, position => positions.push(position))
     return {
+      // It addresses a record by its position in the file. The scan also fills its cache, so get() answers synchronously.
+      prepareGets: () => scan({ values: false }, position => positions.push(position)),
       write: records => append(records).then(drained),
       replay: visit => scan({ offsets: false }, visit),
       get(offset) {
