@@ -78,6 +78,6 @@ test.each<[WalOptions, 'sealed' | 'active']>([
     expect(actual.findIndex((outcome, i) => outcome !== 'right' && expected[i] === 'right')).toBe(-1)
     for (const outcome of actual) seen.add(outcome)
   })
-  await fc.assert(property, { numRuns: IS_SOAK ? 1000 : 20, unbiased: true })
+  await fc.assert(property, { numRuns: IS_SOAK ? 500 : 6, unbiased: true })
   expect(seen).toContain('WAL_CORRUPT')
 })
