@@ -2,7 +2,7 @@
 import { readProjectFile } from './project-files.js'
 
 const report = readProjectFile('api-report.txt')
-const declarations = [...report.matchAll(/^(?:declare class|interface) (\w+)(.*)\{\n((?: .*\n)*)\}/gm)]
+const declarations = [...report.matchAll(/^(?:declare class|interface) (\w+)(.*)\{(?:\n|(?=\}$))((?: .*\n)*)\}/gm)]
 
 /** Returns the first group of each match. */
 export const all = (text: string, pattern: RegExp) => Array.from(text.matchAll(pattern), match => match[1]!)
