@@ -36,6 +36,9 @@ it.runIf(CAN_STRIP_TYPES)('answers /live and /totals as a standby, and takes upl
   await eventually(() => succeeds(send('/health')))
   const answers = [await upload(), await upload(), await upload('a', 'jam'), await upload('b', 7)]
   expect(answers.map(({ status }) => status)).toEqual([200, 200, 422, 400])
+  const post = { method: 'POST', headers: { 'idempotency-key': 'c' }, duplex: 'half' } as const
+  expect(await send('/sales', { ...post, body: '{"item":"tea","unlisted":1}' })).toHaveProperty('status', 400)
+  expect(await send('/sales', { ...post, body: new Blob(['{"item":"tea"}']).stream() })).toHaveProperty('status', 411)
   expect(Object.fromEntries(Object(await (await send('/totals')).json()).sqlite)).toEqual({ milk: 1, tea: 1 })
 
   // Without NATS, it cannot know whether another host has taken over.
