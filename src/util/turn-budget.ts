@@ -1,8 +1,9 @@
-import type { Clock } from './clock.js'
-import { nextTurn } from './timers.js'
+import { type Clock, systemClock } from './clock.js'
+import { setImmediate, TIME_SLICE_MS } from './timers.js'
+import { type Deferred, deferred } from './waiters.js'
 
-/** How long deliveries may follow each other in one turn of the event loop. A checkpoint write needs several turns. */
-const TURN_MS = 10
+/** Reading the clock costs almost as much as yielding an entry, so a plain read does that only now and then. */
+const ENTRIES_PER_CHECK = 16
 
 /**
  * Tells a reader when to give the event loop a turn. Entries that are in memory are delivered in microtasks, so an
@@ -12,16 +13,38 @@ const TURN_MS = 10
  */
 export class TurnBudget {
   readonly #clock: Clock
-  #turn: { readonly since: number; readonly ended: Promise<void> } | undefined
+  readonly #budgetMs: number
+  #uncheckedEntries = 0
+  /** The time of the first check in this turn. */
+  #since: number | undefined
+  #paused: Deferred<void> | undefined
 
-  constructor(clock: Clock) {
+  constructor(clock = systemClock, budgetMs = TIME_SLICE_MS) {
     this.#clock = clock
+    this.#budgetMs = budgetMs
   }
 
-  /** Called before a delivery. If the reader has had its share of this turn, the result resolves in the next. */
+  /** Called between deliveries. If the reader has had its share of this turn, the result resolves in the next. */
   pause(): Promise<void> | undefined {
     const now = this.#clock.monotonic()
-    this.#turn ??= { since: now, ended: nextTurn().then(() => (this.#turn = undefined)) }
-    return now - this.#turn.since >= TURN_MS ? this.#turn.ended : undefined
+    if (this.#since === undefined) this.#beginTurn(now)
+    else if (now - this.#since >= this.#budgetMs) this.#paused ??= deferred<void>()
+    return this.#paused?.promise
+  }
+
+  /** Like pause(), but cheap enough for each entry of a plain read. `entries` were delivered since the last call. */
+  pauseAfter(entries: number): Promise<void> | undefined {
+    this.#uncheckedEntries += entries
+    if (this.#uncheckedEntries < ENTRIES_PER_CHECK) return undefined
+    this.#uncheckedEntries = 0
+    return this.pause()
+  }
+
+  #beginTurn(now: number): void {
+    this.#since = now
+    setImmediate(() => {
+      this.#paused?.resolve()
+      this.#since = this.#paused = undefined
+    })
   }
 }
