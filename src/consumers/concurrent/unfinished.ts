@@ -27,10 +27,12 @@ interface Search {
  */
 export async function findUnfinished(hint: Hint, search: Search): Promise<Unfinished[] | undefined> {
   for (;;) {
-    const { firstIndex } = search.log
+    const { firstIndex, rewrites } = search.log
     try {
       const removed = await findRemovedHeads(hint, search.log, firstIndex)
-      return removed && (await scan(hint, removed, firstIndex, search))
+      const unfinished = removed && (await scan(hint, removed, firstIndex, search))
+      // The scan misses a head that compact() has erased since findRemovedHeads().
+      if (unfinished !== undefined || search.log.rewrites === rewrites || !search.mayContinue()) return unfinished
     } catch (error) {
       // A full log with 'drop-oldest' deletes the very entries at which the scan starts.
       if (!isLostBefore(error) || search.log.firstIndex === firstIndex) throw error
