@@ -1,5 +1,6 @@
 import { Readable } from 'node:stream'
 import { describe, expect, it } from 'vitest'
+import { followWal, project, text } from '../../src/index.js'
 import { deferred } from '../../src/util/waiters.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import { fill, open, range, runUntil } from './helpers.js'
@@ -108,6 +109,46 @@ describe('an awaited seek()', () => {
     expect(await afterCrash()).toBe(9)
   })
 
+  it('is refused if the appends before its target begin to wait for space', async () => {
+    const { wal, consumer, fs } = await setup()
+    fs.capacityBytes = fs.usedBytes
+    const appended = wal.append('x'.repeat(2_000_000))
+    await walError(consumer.seek(11), 'WAL_NO_SPACE')
+    expect(consumer.checkpointIndex).toBe(6)
+    await consumer.seek('end')
+    fs.capacityBytes = Infinity
+    await appended
+  })
+
+  it('repeats nothing if a follower refuses it after catching up', async () => {
+    const { wal, fs } = await setup()
+    await using follower = await followWal(wal.directory, { fileSystem: fs, encoding: text() })
+    const looping = follower.consumer('loop', { directory: '/own' })
+    const seen: number[] = []
+    for await (const { index } of looping) {
+      if (seen.push(index) === 5) await walError(looping.seek(99), 'WAL_INDEX_OUT_OF_RANGE')
+      if (index === 9) break
+    }
+
+    const running = follower.consumer('run', { directory: '/own' })
+    await running.run(async () => {
+      await walError(running.seek(99), 'WAL_INDEX_OUT_OF_RANGE')
+      void running.drain()
+    })
+    expect([seen, running.checkpointIndex]).toEqual([range(1, 9), 9])
+  })
+
+  it("says `lost: 'before'` if the replacements of lost entries have been deleted too", async () => {
+    const { wal, consumer } = await setup()
+    await wal.truncateAfter(3)
+    await fill(wal, 6)
+    await wal.truncateBefore(6)
+    const { firstIndex } = await walError(runUntil(consumer, 9), 'WAL_TRUNCATED')
+    await expect(consumer.seek(firstIndex!)).rejects.toMatchObject({ lost: 'before' })
+    await consumer.seek('start')
+    expect(await runUntil(consumer, 9)).toEqual(range(6, 9))
+  })
+
   it("to 'start' follows deletions until the first read", async () => {
     const { wal, consumer } = await setup()
     await consumer.seek('start')
@@ -140,6 +181,35 @@ describe('a seek() that is still searching', () => {
     expect(await afterCrash()).toBe(index)
   })
 
+  it('comes before the next entry of a loop', async () => {
+    const { consumer } = await setup()
+    const seen: number[] = []
+    for await (const { index } of consumer) {
+      if (seen.push(index) === 2) break
+      void consumer.seek({ timestamp: 25 })
+    }
+    expect(seen).toEqual([7, 3])
+  })
+
+  it.each([{ chunkMaxEntries: 1 }, { concurrency: 1 }])('comes before the next call (%j)', async options => {
+    const { consumer } = await setup()
+    const seen: number[] = []
+    await consumer.run(({ firstIndex }) => {
+      void (seen.push(firstIndex) === 1 ? consumer.seek({ timestamp: 25 }) : consumer.drain())
+    }, options)
+    expect(seen).toEqual([7, 3])
+  })
+
+  it('does not delay the abort of a run', async () => {
+    const { consumer, holdReads } = await setup()
+    const release = holdReads()
+    const seeking = consumer.seek({ timestamp: 25 })
+    await consumer.run(() => {}, { signal: AbortSignal.timeout(1) })
+    release()
+    await seeking
+    expect(consumer.checkpointIndex).toBe(2)
+  })
+
   it('rejects if close() has waited long enough', async () => {
     const { consumer, holdReads, afterCrash } = await setup()
     const release = holdReads()
@@ -163,9 +233,64 @@ describe('a seek() that is still searching', () => {
   })
 })
 
-it('stores the start of a new consumer with checkpoint()', async () => {
-  const { wal, afterCrash } = await setup()
-  await wal.consumer('new', { from: 'end' }).checkpoint()
-  await fill(wal, 1)
-  expect(await afterCrash('new')).toBe(9)
+describe('checkpoint(index) after a seek()', () => {
+  it('is void after the loop that has sought, until its handle closes', async () => {
+    const { wal, consumer } = await setup()
+    for await (const _ of consumer) {
+      void consumer.seek({ timestamp: 25 })
+      break
+    }
+    await consumer.checkpoint(7)
+    expect(consumer.checkpointIndex).toBe(2)
+
+    await consumer.close()
+    await wal.consumer('view').checkpoint(7)
+    expect(consumer.checkpointIndex).toBe(7)
+  })
+
+  it.each([2, { timestamp: 20 }])('counts if the loop had ended before the seek to %j', async target => {
+    const { consumer } = await setup()
+    const stop = new AbortController()
+    await consumer.chunks({ signal: stop.signal }).next()
+    stop.abort()
+    await Promise.all([consumer.seek(target), consumer.checkpoint(8)])
+    expect(consumer.checkpointIndex).toBe(8)
+  })
+
+  it.each([4, { timestamp: 40 }])('gives way to a later seek to %j', async target => {
+    const { consumer } = await setup()
+    await Promise.all([consumer.seek({ timestamp: 20 }), consumer.checkpoint(8), consumer.seek(target)])
+    expect(consumer.checkpointIndex).toBe(3)
+  })
+})
+
+describe('checkpoint() of a new consumer', () => {
+  it.each([
+    ['start', 1],
+    ['end', 9],
+    [{ timestamp: 45 }, 4],
+  ] as const)('stores from: %j', async (from, index) => {
+    const { wal, afterCrash } = await setup()
+    await wal.truncateBefore(2)
+    await wal.consumer('new', { from }).checkpoint()
+    await fill(wal, 1)
+    expect(await afterCrash('new')).toBe(index)
+  })
+
+  it('does not confirm a view that has not answered', async () => {
+    await using wal = (await setup()).wal
+    const consumer = wal.consumer('new', { from: 'end' })
+    void project(wal, 'new', { readPosition: () => deferred<null>().promise, apply: () => false })
+    await turns(5)
+    await consumer.checkpoint()
+    await walError(consumer.waitForProcessed(9, { timeoutMs: 1 }), 'WAL_TIMEOUT')
+  })
+})
+
+it('never falls back to the checkpoint from a position that the log has lost', async () => {
+  const { wal } = await setup()
+  const from = { position: await wal.entryId(9) }
+  await wal.truncateAfter(8)
+  const consumer = wal.consumer('view', { from })
+  for (const _ of range(1, 2)) await expect(consumer.chunks().next()).rejects.toMatchObject({ lost: 'after' })
 })

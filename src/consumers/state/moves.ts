@@ -1,4 +1,4 @@
-import { deferred } from '../../util/waiters.js'
+import { type Deferred, deferred } from '../../util/waiters.js'
 import type { Start } from './start.js'
 
 /** A move that must read the log, or wait for it, to find its position. */
@@ -17,7 +17,7 @@ export class Moves {
   #lastId = 0
   #appliedId = 0
   #searches: readonly Search[] = []
-  #settled: ReturnType<typeof deferred<void>> | undefined
+  #settled: Deferred<void> | undefined
 
   /** The searches that can still move the consumer, oldest first. */
   get searches(): readonly Search[] {

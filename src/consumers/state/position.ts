@@ -380,11 +380,13 @@ export class ReadPosition<T> {
       this.#moveTo(position, schedule)
     }
 
-    const place = placeAtHand(this.#config, target)
-    if (place !== undefined) return void apply(place)
-
     const isSeek = onSought !== undefined
-    const moved = abortable(findPlace(this.#config, target, signal), isSeek ? signal : undefined)
+    const removal = isSeek || target.kind === 'start' ? this.#removalOf(target) : undefined
+    const place = placeAtHand(this.#config, target)
+    if (place !== undefined && removal === undefined) return void apply(place)
+
+    const find = () => findPlace(this.#config, target, signal)
+    const moved = abortable(removal?.then(find) ?? find(), isSeek ? signal : undefined)
       .then(apply)
       .catch(error => {
         moves.fail(id)
@@ -393,6 +395,12 @@ export class ReadPosition<T> {
       })
     moves.add({ id, target, isSeek, ended: moved.catch(() => undefined) }) // The caller receives the error.
     return moved
+  }
+
+  /** A deletion in flight can still take the entries that the consumer did not hold. Later ones respect the search. */
+  #removalOf(target: Start): Promise<void> | undefined {
+    const { current } = this.#checkpoint
+    return current === undefined || this.#earliestIndex(target) <= current.index ? this.#log.removal : undefined
   }
 
   #tryMove(place: Place, schedule: WriteSchedule): void {
