@@ -358,7 +358,9 @@ export function readModelSuite(connect: (path: string) => Database): void {
     const wal = await open({ sync: 'never' })
     await fill(wal, 10)
     const { log } = internalsOf(wal)!
-    vi.spyOn(log, 'syncCommitted').mockImplementationOnce(async () => wal.truncateBefore(await wal.append(10)))
+    vi.spyOn(log, 'syncCommitted').mockImplementationOnce(async () => {
+      await wal.truncateBefore(await wal.append(10, { key: 'k' }))
+    })
     expect(await sums(wal, { from: 'start' }).current()).toBe(10)
   })
 
