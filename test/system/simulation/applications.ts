@@ -1,6 +1,7 @@
 import { calls } from './calls/application.js'
 import { delivery } from './delivery/application.js'
 import { pino } from './pino/application.js'
+import { positions } from './positions/application.js'
 import { projection } from './projection/application.js'
 import { Random } from './random.js'
 import { requests } from './requests/application.js'
@@ -14,6 +15,7 @@ const APPLICATIONS: Record<string, Application<object>> = {
   delivery,
   snapshots,
   pino,
+  positions,
   projection,
   requests,
   sweep,
