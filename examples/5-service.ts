@@ -39,7 +39,7 @@ const forwarding = forwardToHttp(uplink, {
 })
 const running = Promise.all([totals.run(), forwarding])
 
-// Each unfinished upload holds up to 1 MiB of memory, so limit their time and their number.
+// Each unfinished upload can hold a few MiB of memory, so limit their time and their number.
 const app = Fastify({ requestTimeout: 60_000, forceCloseConnections: true, return503OnClosing: false })
 app.server.maxConnections = 256
 app.addContentTypeParser('application/x-ndjson', async () => {}) // Leaves the body unread.

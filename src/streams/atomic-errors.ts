@@ -15,10 +15,11 @@ export function invalidInput(message: string): WalError {
 
 /**
  * Keeps the number of the line or chunk, and the first issues of a schema as the `cause`. The error stays in memory until
- * the sender ends its input, and all issues together can take over a hundred times the size of the record.
+ * the response is sent, and all issues together can take over a hundred times the size of the record. The SyntaxError of
+ * JSON.parse() is left out, because it holds the whole line, and the message repeats its text.
  */
 export function invalidRecord(error: Error): WalError {
-  const cause = Array.isArray(error.cause) ? summarizeIssues(error.cause) : error.cause
+  const cause = Array.isArray(error.cause) ? summarizeIssues(error.cause) : undefined
   return new WalError('WAL_INVALID_ENTRY', error.message, { ...error, cause, statusCode: 400 })
 }
 

@@ -1,4 +1,5 @@
 /* A schema can report an issue for every two bytes of a record, so the sender decides how many there are. */
+import { printable } from '../../util/printable.js'
 
 /** As in Standard Schema. Each library adds fields of its own. */
 export interface SchemaIssue {
@@ -7,6 +8,7 @@ export interface SchemaIssue {
 }
 
 const MAX_ISSUES = 10
+const MAX_TEXT_LENGTH = 500
 
 export function describeIssues(issues: readonly SchemaIssue[]): string {
   const described = Array.from(issues.slice(0, MAX_ISSUES), describeIssue)
@@ -18,8 +20,14 @@ export function describeIssues(issues: readonly SchemaIssue[]): string {
 export function summarizeIssues(issues: readonly SchemaIssue[]): SchemaIssue[] {
   return Array.from(issues.slice(0, MAX_ISSUES), issue => {
     const primitives = Object.entries(issue).filter(([, value]) => Object(value) !== value)
-    return { ...Object.fromEntries(primitives), message: issue.message, path: pathOf(issue) }
+    const fields = Object.fromEntries(primitives.map(([name, value]) => [name, shorten(value)]))
+    return { ...fields, message: shorten(issue.message), path: pathOf(issue).map(shorten) }
   })
+}
+
+/** An issue can quote most of the record, as when a strict schema lists the unknown fields. */
+function shorten<T>(value: T): T | string {
+  return typeof value === 'string' && value.length > MAX_TEXT_LENGTH ? printable(value, MAX_TEXT_LENGTH) : value
 }
 
 function describeIssue(issue: SchemaIssue): string {
