@@ -51,7 +51,7 @@ it("names the logs one level down if it gets the folder of a state store's backu
   expect((await walrus('verify missing')).err).not.toContain('subdirectories')
 })
 
-it.each(['append log', 'trim log --before 1', 'repair log --yes', 'consumers reset log view'])(
+it.each(['append log', 'trim log --before 1', 'repair log --yes', 'copy log copy', 'consumers reset log view'])(
   '%s needs --force-unlock after a writer with a custom lock crashed',
   async command => {
     await using wal = await openLog('original', { lock })

@@ -54,6 +54,18 @@ describe('copyWal() omits deleted payloads', () => {
     expect(await copyWal(source, target)).toMatchObject({ firstIndex: 4, lastIndex: 13 })
   })
 
+  it('and resumes past a summary of copied entries, which compact() then erases', async () => {
+    const [source, target] = [track(await openLog()), track(await openLog())]
+    await source.appendBatch(['first', 'second'], { key: 'account' })
+    await copyWal(source, target)
+    await source.append('summary', { key: 'account', deletes: 'earlier' })
+    await copyWal(source, target)
+    expect(await target.replay({ key: 'account' }).toArray()).toMatchObject([{ data: 'summary' }])
+
+    await target.compact()
+    expect(await indexesOf(target)).toEqual([3])
+  })
+
   it('without passing stubs to an encoding', async () => {
     const open = () => openLog(undefined, { encoding: json<{ n: number }>() })
     const [source, target] = [track(await open()), track(await open())]
