@@ -1,5 +1,6 @@
 import { cpSync, existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
+import { internalsOf } from '../../src/core/internals.js'
 import { inspectWal } from '../../src/extensions/admin/index.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { Wal } from '../../src/index.js'
@@ -64,6 +65,17 @@ it('keeps the entry ids of every epoch', async () => {
   await withLog(wal => wal.deleteKey('person', ''))
   await walrus('copy log copy')
   expect(await withLog(ids, 'copy')).toEqual(await withLog(ids))
+})
+
+it('tells a startIndex from omitted entries, also if the first writer appended nothing', async () => {
+  await (await openLog('late', { startIndex: 100 })).close()
+  await withLog(wal => wal.appendBatch(['entry 100', 'entry 101']), 'late')
+  await walrus('copy late whole')
+  await walrus('copy late rest --from 101')
+
+  const hasFirstEntry = async (wal: Wal<string>) => internalsOf(wal)!.history.hasFirstEntry
+  expect(await withLog(hasFirstEntry, 'whole')).toBe(true)
+  expect(await withLog(hasFirstEntry, 'rest')).toBe(false)
 })
 
 it('refuses a source that has a writer', () => withLog(() => expectRefusal('copy log copy', 'WAL_LOCKED')))
