@@ -79,6 +79,10 @@ export class DeferredCursor<T, R> implements LogCursor<T> {
     return this.#cursor?.nextIndex ?? this.#config.expectedStart
   }
 
+  get keepsUp(): boolean | undefined {
+    return this.#cursor?.keepsUp
+  }
+
   get caughtUp(): boolean {
     return this.#cursor?.caughtUp ?? false
   }

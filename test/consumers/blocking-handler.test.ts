@@ -3,16 +3,17 @@ import { expect, it, onTestFinished, vi } from 'vitest'
 import { project, type RunOptions, type Wal } from '../../src/index.js'
 import { observe } from '../../src/streams/rxjs/index.js'
 import { systemClock } from '../../src/util/clock.js'
+import { turns } from '../helpers/waiting.js'
 import { open, range } from './helpers.js'
 
 const COUNT = 200
 type Work = (entry: { index: number }) => boolean
 
 /** Each call of `work` takes 5 ms on the clock, and returns false for the last entry. */
-async function setup() {
+async function setup(backlog = COUNT) {
   const { wal } = await open()
   onTestFinished(() => wal.close())
-  await Promise.all(range(1, COUNT).map(() => wal.append('entry')))
+  await Promise.all(range(1, backlog).map(() => wal.append('entry')))
 
   const seen: number[] = []
   const start = systemClock.monotonic()
@@ -73,6 +74,21 @@ it.each(Object.entries(readers))('gives the event loop turns if the application 
   expect(seen.toSorted((a, b) => a - b)).toEqual(range(1, COUNT))
   expect(mostInRow).toBeLessThan(COUNT / 2)
 })
+
+it.each(['a tail', 'a stream', 'observe()'])(
+  'does not let the writer get ahead of %s that has caught up',
+  async name => {
+    const { wal, work } = await setup(0)
+    let hasYielded = false
+    const reading = readers[name]!(wal, entry => {
+      if (entry.index === 1) setImmediate(() => (hasYielded = true))
+      expect(hasYielded).toBe(false)
+      return work(entry)
+    })
+    await turns(5)
+    await Promise.all([reading, wal.appendBatch(Array(COUNT).fill('entry'))])
+  },
+)
 
 it('needs no timers that the application has faked', async () => {
   const { wal, seen, work } = await setup()

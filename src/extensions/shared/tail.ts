@@ -45,6 +45,10 @@ export class SharedTail<T> implements LogCursor<T> {
     return this.#ahead[0]?.nextIndex ?? this.#cursor.nextIndex
   }
 
+  get keepsUp(): boolean | undefined {
+    return this.#cursor.keepsUp
+  }
+
   get caughtUp(): boolean {
     return this.#ahead.length === 0 && this.#cursor.caughtUp
   }

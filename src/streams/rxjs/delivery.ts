@@ -1,12 +1,10 @@
 import type { Subscriber } from 'rxjs'
 import { sizes } from '../../core/tuning.js'
 import { nextTurn } from '../../util/timers.js'
-import { TurnBudget } from '../../util/turn-budget.js'
 
 /** Emits to a subscriber and periodically yields to the event loop. */
 export class Delivery<T> {
   readonly #subscriber: Subscriber<T>
-  readonly #budget = new TurnBudget()
   #emitted = 0
 
   constructor(subscriber: Subscriber<T>) {
@@ -21,7 +19,7 @@ export class Delivery<T> {
 
   /** Counts a value that was emitted directly. */
   pause(): Promise<void> | undefined {
-    return ++this.#emitted % sizes.emitsPerTurn === 0 ? nextTurn() : this.#budget.pauseAfter(1)
+    return ++this.#emitted % sizes.emitsPerTurn === 0 ? nextTurn() : undefined
   }
 }
 
