@@ -228,8 +228,18 @@ describe('a seek() that is still searching', () => {
   it('does not bring a deleted consumer back', async () => {
     const { wal, consumer, holdReads, afterCrash } = await setup()
     const release = holdReads()
-    await Promise.all([consumer.seek({ timestamp: 25 }), wal.deleteConsumer('view').then(release)])
+    const refused = walError(consumer.seek({ timestamp: 25 }), 'WAL_CLOSED')
+    await Promise.all([refused, wal.deleteConsumer('view').then(release)])
     expect(await afterCrash()).toBe(0)
+  })
+
+  it('rejects if a projection takes the name first', async () => {
+    const { wal, consumer, holdReads } = await setup()
+    const release = holdReads()
+    const refused = walError(consumer.seek({ timestamp: 25 }), 'WAL_CONSUMER_ACTIVE')
+    void project(wal, 'view', { readPosition: () => deferred<null>().promise, apply: () => false })
+    await Promise.all([refused, turns(5).then(release)])
+    expect(consumer.checkpointIndex).toBe(6)
   })
 })
 
@@ -266,6 +276,7 @@ describe('checkpoint(index) after a seek()', () => {
 
 describe('checkpoint() of a new consumer', () => {
   it.each([
+    [undefined, 1],
     ['start', 1],
     ['end', 9],
     [{ timestamp: 45 }, 4],
@@ -275,6 +286,25 @@ describe('checkpoint() of a new consumer', () => {
     await wal.consumer('new', { from }).checkpoint()
     await fill(wal, 1)
     expect(await afterCrash('new')).toBe(index)
+  })
+
+  it("stores another handle's `from` if it has none", async () => {
+    const { wal, afterCrash } = await setup()
+    wal.consumer('new', { from: 'end' })
+    await wal.consumer('new').checkpoint()
+    expect(await afterCrash('new')).toBe(9)
+  })
+
+  it('stores the start of a reader that has received nothing', async () => {
+    const { wal, afterCrash, holdReads } = await setup()
+    await wal.truncateBefore(2)
+    const release = holdReads()
+    const first = wal.consumer('new').chunks().next()
+    await turns(5)
+    await wal.consumer('new', { from: 'end' }).checkpoint()
+    expect(await afterCrash('new')).toBe(1)
+    release()
+    expect((await first).value).toHaveProperty('firstIndex', 2)
   })
 
   it('does not confirm a view that has not answered', async () => {
@@ -292,5 +322,6 @@ it('never falls back to the checkpoint from a position that the log has lost', a
   const from = { position: await wal.entryId(9) }
   await wal.truncateAfter(8)
   const consumer = wal.consumer('view', { from })
+  await expect(consumer.checkpoint()).rejects.toMatchObject({ lost: 'after' })
   for (const _ of range(1, 2)) await expect(consumer.chunks().next()).rejects.toMatchObject({ lost: 'after' })
 })

@@ -1,8 +1,9 @@
+import type { WalError } from '../../core/errors.js'
 import { type Deferred, deferred } from '../../util/waiters.js'
 import type { Start } from './start.js'
 
 /** A move that must read the log, or wait for it, to find its position. */
-interface Search {
+export interface Search {
   /** From `Moves.nextId()`. */
   readonly id: number
   readonly target: Start
@@ -10,6 +11,8 @@ interface Search {
   readonly isSeek: boolean
   /** Never rejects. */
   readonly ended: Promise<void>
+  /** Set by `Moves.cancel()`. */
+  error?: WalError
 }
 
 /** Orders the moves of one consumer. Of several that succeed, the last call wins, however long each has searched. */
@@ -47,6 +50,12 @@ export class Moves {
   apply(id = this.nextId()): void {
     this.#appliedId = id
     this.#keep(search => search.id > id)
+  }
+
+  /** Ends every search although no later move has set a position, so the seeks among them must reject. */
+  cancel(toError: () => WalError): void {
+    for (const search of this.#searches) if (search.isSeek) search.error = toError()
+    this.apply()
   }
 
   fail(id: number): void {

@@ -7,13 +7,15 @@ import { abortable, onAbort } from '../../util/abort.js'
 import type { Clock } from '../../util/clock.js'
 import type { Checkpoint, WriteSchedule } from '../checkpoints/checkpoint.js'
 import { LoopDeliveries } from './loop-deliveries.js'
-import { Moves } from './moves.js'
+import { Moves, type Search } from './moves.js'
 import { PositionWait } from './position-wait.js'
 import { findPlace, type Place, placeAtHand, type Start } from './start.js'
 
 export interface ActiveReader {
   /** Whether it belongs to project(), so that only the view may move the checkpoint. */
   readonly followsView?: boolean | undefined
+  /** Applies if there is no checkpoint. */
+  readonly start?: Start
   /** Called by seek(). The reader discards what it has read. */
   interrupt(): void
 }
@@ -160,7 +162,7 @@ export class ReadPosition<T> {
   onReaderStart({ followsView = false }: ActiveReader): void {
     this.loop.clear()
     this.#isUnconfirmed = followsView
-    if (followsView) this.#moves.apply()
+    if (followsView) this.#moves.cancel(() => this.#followsViewError())
     this.retryLoad()
   }
 
@@ -228,12 +230,14 @@ export class ReadPosition<T> {
       return this.openCursor(start, options, schedule, signal)
     }
 
-    if (current === undefined && 'isDefault' in start && !this.#history.hasFirstEntry)
-      this.#config.warn(
-        { firstIndex: this.#log.firstIndex, error: LATE_START },
-        'a new consumer starts after deleted entries',
-      )
+    if (current === undefined) this.#warnIfLate(start)
     return this.#openAtStart(options, schedule)
+  }
+
+  #warnIfLate(start: Start): void {
+    if (!('isDefault' in start) || this.#history.hasFirstEntry) return
+    const { firstIndex } = this.#log
+    this.#config.warn({ firstIndex, error: LATE_START }, 'a new consumer starts after deleted entries')
   }
 
   /** Throws WAL_TRUNCATED if a follower has reached the consumer's position with other entries than it had read. */
@@ -296,9 +300,21 @@ export class ReadPosition<T> {
     return () => this.#moves.isOvertaken(id)
   }
 
-  /** Gives a new consumer the position of its `from`, if it has one. */
+  /** Gives a new or claimed consumer the position of its first read, or fails as that would. A view places itself. */
   begin(start: Start, schedule: WriteSchedule, signal: AbortSignal): Promise<void> | undefined {
-    return this.#isNew && !('isDefault' in start) ? this.#move(start, schedule, signal) : undefined
+    if (this.#reader?.followsView) return undefined
+    if (this.#claim !== undefined) return this.#move(this.#claim, schedule, signal)
+    if (!this.#isNew) return undefined
+    if (this.isReloading)
+      return this.reload(start, schedule, signal).then(() => this.begin(start, schedule, signal) ?? this.moving)
+
+    this.#warnIfLate(start)
+    return this.#move(start, schedule, signal)
+  }
+
+  /** The `from` that counts for a handle: that of the active reader, or else its own, or else that of the oldest handle. */
+  startFor(own: Start): Start {
+    return this.#reader?.start ?? ('isDefault' in own ? this.#config.defaultStart() : own) ?? own
   }
 
   /** Waits for a new consumer to get its start in a shared log. Unlike a seek, that relies on the caller to store it. */
@@ -340,7 +356,9 @@ export class ReadPosition<T> {
   /** Forgets all moves and deliveries, because the checkpoint is about to be deleted. */
   reset(): void {
     this.generation++
-    this.#moves.apply()
+    this.#moves.cancel(
+      () => new WalError('WAL_CLOSED', `Consumer '${this.#config.name}' was deleted before it had moved.`),
+    )
     this.#claim = undefined
     this.#positionWait?.stop()
     this.loop.clear()
@@ -348,9 +366,12 @@ export class ReadPosition<T> {
 
   #assertMovable(isView = false): void {
     if (this.#checkpoint.loadError?.code === 'WAL_UNSUPPORTED_VERSION') throw this.#checkpoint.loadError
-    if (isView || !this.#reader?.followsView) return
+    if (!isView && this.#reader?.followsView) throw this.#followsViewError()
+  }
+
+  #followsViewError(): WalError {
     const message = `Cannot move consumer '${this.#config.name}' of ${this.#log.name}: project() continues where its view is. To apply entries again, rebuild the view.`
-    throw new WalError('WAL_CONSUMER_ACTIVE', message)
+    return new WalError('WAL_CONSUMER_ACTIVE', message)
   }
 
   /** `hadReader` refers to the time of the call, because a loop can end while its seek searches. */
@@ -386,14 +407,18 @@ export class ReadPosition<T> {
     if (place !== undefined && removal === undefined) return void apply(place)
 
     const find = () => findPlace(this.#config, target, signal)
-    const moved = abortable(removal?.then(find) ?? find(), isSeek ? signal : undefined)
-      .then(apply)
+    const moved: Promise<void> = abortable(removal?.then(find) ?? find(), isSeek ? signal : undefined)
+      .then(found => {
+        if (search.error !== undefined) throw search.error
+        apply(found)
+      })
       .catch(error => {
         moves.fail(id)
         this.#onOwesLess()
         throw error
       })
-    moves.add({ id, target, isSeek, ended: moved.catch(() => undefined) }) // The caller receives the error.
+    const search: Search = { id, target, isSeek, ended: moved.catch(() => undefined) } // The caller receives the error.
+    moves.add(search)
     return moved
   }
 

@@ -247,9 +247,10 @@ export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncD
   /**
    * Marks entries up to `index` as processed and stores the checkpoint now, syncing the log first if necessary.
    * - Once an iterator has delivered an entry, omitting `index` fails with `WAL_INVALID_OPTION`, because a stream or
-   *   RxJS reads ahead of what is processed. For a new consumer, omit it to store its `from`.
+   *   RxJS reads ahead of what is processed. For a new consumer, omit it to store where it starts. A projection has
+   *   nothing to store until its view has answered.
    * - During `run()`, it stores only what has finished, and passing an `index` stops the run with `WAL_CONSUMER_ACTIVE`.
-   * @throws `WAL_INDEX_OUT_OF_RANGE`, `WAL_CONSUMER_ACTIVE`, `WAL_IO`, `WAL_NO_SPACE`, `WAL_FAILED`, `WAL_CLOSED`
+   * @throws `WAL_INDEX_OUT_OF_RANGE`, `WAL_TRUNCATED`, `WAL_CONSUMER_ACTIVE`, `WAL_IO`, `WAL_NO_SPACE`, `WAL_FAILED`, `WAL_CLOSED`
    */
   checkpoint(index?: number): Promise<void>
   /**
@@ -267,7 +268,7 @@ export interface WalConsumer<out T> extends EventEmitter<ConsumerEvents>, AsyncD
    * - If only the write fails, it rejects, but the consumer has moved in this process. `checkpoint()` writes again.
    * - A later `run()` or `chunks()` of this handle also delivers an empty chunk where the filters skip everything, so
    *   that a stored position can follow.
-   * @throws `WAL_TRUNCATED`, what `checkpoint()` throws, and `WAL_TIMEOUT` on a follower whose writer has not synced the index
+   * @throws What `checkpoint()` throws, and `WAL_TIMEOUT` on a follower whose writer has not synced the index
    */
   seek(from: From): Promise<void>
   /**
