@@ -236,11 +236,11 @@ class Operator {
   async truncateAfter({ count }: Actions['truncateAfter']): Promise<void> {
     const process = this.#process
     const { wal, log, ledger } = process
-    // Retention could pass the index while the call waits for its turn.
-    const lowest = this.#world.plan.retention ? wal.segments().at(-1)!.firstIndex : wal.firstIndex - 1
-    const index = Math.max(lowest, ledger.items.length - count)
-    if (index >= ledger.items.length) return
     await process.settleSeeks()
+    // Retention could pass the index while the call waits for its turn.
+    const lowest = this.#world.plan.retention ? wal.segments().at(-1)!.firstIndex : 0
+    const index = Math.max(lowest, wal.firstIndex - 1, ledger.items.length - count)
+    if (index >= ledger.items.length) return
     this.#world.mayHaveDiverged = true
     ledger.truncateAfter(index)
     await wal.truncateAfter(index)

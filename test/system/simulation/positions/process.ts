@@ -143,7 +143,8 @@ export class Process {
   }
 
   read(plan: ReaderPlan): void {
-    if (plan.concurrency === undefined) this.ledger.mayDropHint()
+    // A filter drops the hint if it excludes an entry that an earlier run has left unfinished.
+    if (plan.concurrency === undefined || this.#filter !== undefined) this.ledger.mayDropHint()
     this.reader = new Reader(this, this.handle, this.#filter, plan)
     this.#allowForFilter()
   }

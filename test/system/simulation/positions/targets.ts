@@ -1,4 +1,4 @@
-import type { From, ReadableWal } from '../../../../src/index.js'
+import type { From, WalFollower } from '../../../../src/index.js'
 import type { Ledger } from './ledger.js'
 import type { Target } from './plan.js'
 
@@ -9,7 +9,11 @@ export interface Destination {
 }
 
 /** Falls back to another kind if the log has no such entry. */
-export function destinationOf({ kind, fraction }: Target, log: ReadableWal<unknown>, ledger: Ledger): Destination {
+export function destinationOf(
+  { kind, fraction }: Target,
+  log: Pick<WalFollower<unknown>, 'firstIndex' | 'committedIndex'>,
+  ledger: Ledger,
+): Destination {
   const { items, truncated } = ledger
   const { firstIndex, committedIndex } = log
   // A follower may not have seen this entry yet.
