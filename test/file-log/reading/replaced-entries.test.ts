@@ -12,8 +12,7 @@ const valuesOf = async (cursor: Cursor<string>) => (await cursor.toArray()).map(
 const storedEnd = async (fs: SimulatedFileSystem, path = directory) => (await readManifest(fs, path)).endAtTruncation
 
 /** Three segments: a, then b and c, then an empty one. Retention keeps three. */
-async function open(kind: string) {
-  const fileSystem = new SimulatedFileSystem()
+async function open(kind: string, fileSystem = new SimulatedFileSystem()) {
   const wal = track(await openLog(fileSystem, { retention: { maxSegments: 3 } }))
   const log = kind === 'writer' ? wal : track(await followWal(directory, { fileSystem, encoding: text() }))
   async function fill(): Promise<void> {
@@ -89,13 +88,23 @@ describe.each(['writer', 'follower'])('a replay of a %s beside truncateBefore()'
     expect(await log.keys().toArray()).toEqual(['a', 'b', 'c'])
   })
 
-  it('copyWal() fails if an entry is replaced after it has fixed its end, and a rerun succeeds', async () => {
+  it('copyWal() includes the replacement of an entry that is deleted while it starts', async () => {
     const { log, replace } = await open(kind)
     const target = track(await openLog(new SimulatedFileSystem()))
     vi.spyOn(internalsOf(log)!.consumers, 'storedPositions').mockImplementationOnce(() => replace().then(() => []))
-    await expect(copyWal(log, target)).rejects.toMatchObject(LOST)
     await copyWal(log, target)
     expect(await valuesOf(target.replay())).toBe('bcA')
+  })
+
+  it('copyWal() fails if that happens again', async () => {
+    const { wal, log } = await open(kind)
+    const target = track(await openLog(new SimulatedFileSystem()))
+    vi.spyOn(internalsOf(log)!.consumers, 'storedPositions').mockImplementation(async () => {
+      await wal.truncateBefore(await wal.append('snapshot'))
+      await log.catchUp()
+      return []
+    })
+    await expect(copyWal(log, target)).rejects.toMatchObject(LOST)
   })
 
   it.each(['retention', 'truncation'])('still recognizes %s after reset()', async cause => {
@@ -133,10 +142,24 @@ it.each(['close()', 'a crash'])('trimWal() after %s counts as a truncation, also
   expect(await storedEnd(fileSystem)).toBe(4)
 })
 
-it('a follower sees the replacement although power loss has undone its watermark', async () => {
-  const { fileSystem, replace } = await open('follower')
+it.each([true, false])(
+  'a follower sees a replacement whose watermark is lost, direct I/O: %s',
+  async supportsDirect => {
+    const { fileSystem, replace } = await open('follower', new SimulatedFileSystem({ supportsDirect }))
+    const watermark = Buffer.from(fileSystem.contents(`${directory}/watermark`))
+    await replace()
+    const image = fileSystem.killImage({ seed: 1 })
+    image.place(`${directory}/watermark`, watermark)
+    const log = track(await followWal(directory, { fileSystem: image, encoding: text() }))
+    expect(await valuesOf(log.replay())).toBe('bcA')
+  },
+)
+
+it('a follower without direct I/O still hides a commit that follows the truncation', async () => {
+  const { wal, fileSystem, replace } = await open('follower', new SimulatedFileSystem({ supportsDirect: false }))
   const watermark = Buffer.from(fileSystem.contents(`${directory}/watermark`))
   await replace()
+  await wal.append('d')
   const image = fileSystem.killImage({ seed: 1 })
   image.place(`${directory}/watermark`, watermark)
   const log = track(await followWal(directory, { fileSystem: image, encoding: text() }))
