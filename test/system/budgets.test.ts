@@ -37,7 +37,8 @@ async function open(options: LogOptions = {}) {
 
 describe('atomicWritable()', () => {
   const stored = async () => ({ firstIndex: 1, lastIndex: 1 })
-  const conflict = () => Promise.reject(new WalError('WAL_CONFLICT', 'in use', { key: 'k', expected: 0, actual: 2 }))
+  const conflict = () =>
+    Promise.reject(new WalError('WAL_WRONG_EXPECTED_VERSION', 'in use', { key: 'k', expected: 0, actual: 2 }))
   const interrupt: AtomicLog['onEnd'] = listener => {
     listener(FAILURE)
     return () => undefined
@@ -161,7 +162,7 @@ describe('a run with concurrency', () => {
       concurrency: 2,
       onError: 'retry',
       retry: { attempts: 3, minDelayMs: 1, maxDelayMs: 1, whenExhausted },
-      ...(outcome === 'dead-letter' && { deadLetter: () => undefined }),
+      ...(outcome === 'dead-letter' && { deadLetter: async () => undefined }),
     })
     await Promise.race([consumer.waitForCaughtUp(), running])
     expect(attempts).toEqual([3, 3, 3])

@@ -1,5 +1,6 @@
 // Wherever the slowest or earliest of several members decides, it must do so in every order.
 import { describe, expect, it } from 'vitest'
+import type { LogBackend } from '../../src/core/backend.js'
 import { internalsOf } from '../../src/core/internals.js'
 import { copyWal, trimWal } from '../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
@@ -53,10 +54,11 @@ describe.each(everyOrder(LOWEST, 4, 6))('with members at %i, %i and %i', (...ind
   const consumed = { deleteConsumed: true, holdForConsumers: indexes.map(nameOf) }
   it.each([retention, consumed])('retention with %o follows the slowest consumer', async retention => {
     const wal = await open(await closedLog(), { retention })
+    const log = internalsOf(wal)!.log as LogBackend<unknown>
     await fill(wal, LAST_INDEX + 1)
     for (const index of indexes.toSorted()) {
       await expectToStopAt(wal, index + 1)
-      expect(await internalsOf(wal)!.log.lowestHold!()).toMatchObject({ name: nameOf(index), from: index + 1 })
+      expect(await log.lowestHold()).toMatchObject({ name: nameOf(index), from: index + 1 })
       await wal.consumer(nameOf(index)).checkpoint(LAST_INDEX)
     }
   })

@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import { SimulatedFileSystem } from '../../../../src/extensions/testing/simulated.js'
 import type { SimulatedOperation } from '../../../../src/extensions/testing/simulation/operation.js'
-import type { WalBase } from '../../../../src/index.js'
+import type { Wal } from '../../../../src/index.js'
 import { FAULTS, InjectedFault } from '../../crash/faults.js'
 import { type Run, withoutValues } from '../run.js'
 import { after, clock, SECOND, sleep } from '../time.js'
@@ -80,7 +80,7 @@ export class World {
   }
 
   /** The log, or a copy of it, must be intact, and have each acknowledged entry that retention has kept. */
-  async judgeLog(part: string, log: WalBase<string>): Promise<void> {
+  async judgeLog(part: string, log: Wal<string>): Promise<void> {
     const { firstIndex } = log
     const values: string[] = []
     for await (const { data } of log.replay()) values.push(data)
