@@ -6,6 +6,8 @@
 // - Retention keeps what is owed, also while the checkpoint cannot be read. The next reader tries to read it again.
 //
 // The error policies and their timing are left to the application in delivery/.
+import { text } from 'node:stream/consumers'
+import { backupWal, trimWal } from '../../../../src/extensions/admin/index.js'
 import { health } from '../../../../src/index.js'
 import { consume } from '../../../../src/streams/rxjs/index.js'
 import { Random } from '../random.js'
@@ -13,8 +15,9 @@ import type { Application, Run, Scenario } from '../run.js'
 import { clock, MINUTE, SECOND, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'
 import { Ledger } from './ledger.js'
+import { NAME } from './logs.js'
 import { type Actions, generate, type Plan, REQUIRED, type Step } from './plan.js'
-import { NAME, Process, type World } from './process.js'
+import { Process, type World } from './process.js'
 
 const PATIENCE_MS = 5 * MINUTE
 /** Enough for a reader to start, to retry and to get its next entry. */
@@ -50,6 +53,7 @@ function createWorld(plan: Plan & Scenario, run: Run): World {
     random: new Random(plan.seed),
     disk: new Disk(plan.seed, plan.diskLatencyMs ?? 0),
     ledger: new Ledger(),
+    directory: '/log',
     outage: { until: 0 },
     unreadableUntil: 0,
     followerDirectory: '/state',
@@ -89,7 +93,11 @@ class Operator {
   async read({ reader, handle }: Actions['read']): Promise<void> {
     const process = this.#process
     await process.stop(handle ? 'close' : 'drain')
-    if (handle?.from?.kind === 'position') await this.#letRetentionFinish()
+    if (handle?.from?.kind === 'position') {
+      await this.#letRetentionFinish()
+      // close() does not wait for a follower to find the position. Its caller would pass it again, but this one does not.
+      await process.logs.catchUp()
+    }
     if (handle) process.open(handle)
     process.read(reader)
   }
@@ -100,11 +108,11 @@ class Operator {
 
   async recreate({ target, reader }: Actions['recreate']): Promise<void> {
     // A follower would go on reporting the old consumer under the same name.
-    if (this.#world.plan.isOnFollower) await this.restart({ by: 'close' })
+    if (this.#world.plan.remote) await this.restart({ by: 'close' })
     const process = this.#process
     await process.stop('close')
     this.#world.unreadableUntil = 0
-    if (this.#world.plan.isOnFollower) this.#world.followerDirectory += '-new'
+    if (this.#world.plan.remote) this.#world.followerDirectory += '-new'
     else await process.wal.deleteConsumer(NAME)
     await this.#letRetentionFinish()
 
@@ -139,7 +147,7 @@ class Operator {
       }
       case 'failed-write':
         process.hasDiskFault = true
-        await this.#world.disk.failSyncDuring(process.directory ?? '/log/consumers', seek)
+        await this.#world.disk.failSyncDuring(process.directory ?? `${this.#world.directory}/consumers`, seek)
     }
   }
 
@@ -158,7 +166,7 @@ class Operator {
   async seekPastAppend({ isDiskFull }: Actions['seekPastAppend']): Promise<void> {
     const process = this.#process
     const { plan, disk, ledger } = this.#world
-    if (plan.isOnFollower) return
+    if (plan.remote) return
     if (isDiskFull) {
       process.hasDiskFault = true
       disk.fill(0, clock.now + 2 * REACTION_MS)
@@ -208,20 +216,75 @@ class Operator {
     if (!ok && !process.hasDiskFault) run.alarm('health:fails-after-catching-up', reasons[0])
   }
 
-  async restart({ by, unreadableMs = 0 }: Actions['restart']): Promise<void> {
+  async restart({ by, unreadableMs = 0 }: Actions['restart'], whileDown?: () => Promise<unknown>): Promise<void> {
     const world = this.#world
     const { disk, ledger, random } = world
-    if (by === 'close') await this.#process.close()
-    else disk.crash(by, random.below(100))
+    if (by === 'close') {
+      await this.#process.close()
+    } else {
+      this.#process.logs.disconnect?.()
+      disk.crash(by, random.below(100))
+    }
     this.#process.hasEnded = true
     ledger.loseUnstored()
 
     world.unreadableUntil = clock.now + unreadableMs
+    await whileDown?.()
     disk.fileSystem.failNth(1, {
       sticky: true,
       filter: ({ kind, path }) => kind === 'read' && path.endsWith(`/${NAME}`) && clock.now < world.unreadableUntil,
     })
     this.#process = await Process.start(world)
+  }
+
+  maintain({ by }: Actions['maintain']): Promise<void> {
+    const world = this.#world
+    const {
+      directory,
+      disk: { fileSystem },
+    } = world
+    return this.restart({ by: 'close' }, async () => {
+      if (by === 'backup') {
+        world.directory += '-backup'
+        await backupWal(directory, world.directory, { fileSystem })
+      } else {
+        const { firstIndex } = await trimWal(directory, { keepBytes: 0, fileSystem })
+        if (world.plan.remote) world.ledger.mayMiss(({ index }) => index < firstIndex)
+      }
+    })
+  }
+
+  async checkpoint(): Promise<void> {
+    const process = this.#process
+    // The run must have learned of the calls that have just ended.
+    await sleep(0)
+    const { handle, reader } = process
+    if (reader === undefined || reader.plan.loop || handle.position === undefined) return
+    await process.store('checkpoint', () => handle.checkpoint())
+  }
+
+  async waitForCaughtUp(): Promise<void> {
+    const process = this.#process
+    await process.settleSeeks()
+    const { committedIndex } = process.logs.bounds
+    const [{ status }] = await Promise.allSettled([process.handle.waitForCaughtUp({ timeoutMs: REACTION_MS })])
+    const index = process.ledger.firstOwed?.index ?? Infinity
+    if (status === 'fulfilled' && index <= committedIndex) process.alarm('safety:processed-too-early', `owes ${index}`)
+  }
+
+  async resumeFeed({ target }: Actions['resumeFeed']): Promise<void> {
+    const process = this.#process
+    // A feed holds nothing.
+    if (this.#world.plan.retention !== undefined) return
+    if (this.#world.plan.remote === 'follower') await process.logs.catchUp()
+    const { from, nextIndex } = process.destinationOf(target)
+    if (typeof from !== 'object' || !('position' in from)) return
+
+    const events = text(process.log.readable({ as: 'sse', live: false, lastEventId: from.position }))
+    if (nextIndex === undefined) return process.expectRefusal('feed', events, ['WAL_TRUNCATED'])
+    const received = (await events).match(/(?<="id":)\d+/g) ?? []
+    const expected = process.ledger.items.slice(nextIndex - 1).map(({ id }) => id)
+    if (received.join() !== expected.join()) process.alarm('safety:feed-resumes-wrongly', `from entry ${nextIndex}`)
   }
 
   async truncateBefore({ fraction }: Actions['truncateBefore']): Promise<void> {
@@ -230,12 +293,12 @@ class Operator {
     const firstIndex = process.destinationOf({ kind: 'index', fraction }).nextIndex!
     process.ledger.mayMiss(({ index }) => index < firstIndex)
     await process.wal.truncateBefore(firstIndex)
-    await process.log.catchUp()
+    await process.logs.catchUp()
   }
 
   async truncateAfter({ count }: Actions['truncateAfter']): Promise<void> {
     const process = this.#process
-    const { wal, log, ledger } = process
+    const { wal, logs, ledger } = process
     await process.settleSeeks()
     // Retention could pass the index while the call waits for its turn.
     const lowest = this.#world.plan.retention ? wal.segments().at(-1)!.firstIndex : 0
@@ -244,6 +307,6 @@ class Operator {
     this.#world.mayHaveDiverged = true
     ledger.truncateAfter(index)
     await wal.truncateAfter(index)
-    await log.catchUp()
+    await logs.catchUp()
   }
 }

@@ -3,7 +3,8 @@ import type { Random } from '../random.js'
 import { MINUTE, SECOND } from '../time.js'
 
 export interface Plan {
-  isOnFollower?: true | undefined
+  /** The consumer runs on a follower, or on a member of a shared log that is not its owner. */
+  remote?: 'follower' | 'shared' | undefined
   sync?: 'never' | undefined
   retention?: 'maxSegments' | 'deleteConsumed' | undefined
   diskLatencyMs?: number | undefined
@@ -54,6 +55,13 @@ export interface Actions {
   catchUp: object
   /** The checkpoint cannot be read for `unreadableMs` afterwards. */
   restart: { by: 'close' | 'kill' | 'crash'; unreadableMs?: number | undefined }
+  /** Closes the log. It is then trimmed as far as its consumer allows, or replaced by a backup of it. */
+  maintain: { by: 'trim' | 'backup' }
+  /** Calls `checkpoint()` during a run. */
+  checkpoint: object
+  waitForCaughtUp: object
+  /** A client of a feed reconnects with the id of an entry. */
+  resumeFeed: { target: Target }
   truncateBefore: { fraction: number }
   truncateAfter: { count: number }
 }
@@ -67,21 +75,22 @@ export const REQUIRED = ['steps', 'do', 'count', 'forMs', 'reader', 'by', 'targe
 export const KEYS = ['a1', 'a2', 'b1', undefined] as const
 
 export function generate(random: Random): Plan {
-  const isOnFollower = random.maybe(0.25, true)
+  const remote = random.maybe(0.35, 'follower', 'shared')
   const names: (keyof Actions)[] = [
     ...(['write', 'write', 'write', 'read', 'read', 'seek', 'seek', 'catchUp'] as const),
     ...random.some(0.6, 'outage', 'outage', 'stop', 'seek', 'intrude', 'restart', 'restart', 'recreate'),
-    ...random.some(0.3, 'seekPastAppend', 'truncateBefore', 'truncateAfter'),
+    ...random.some(0.3, 'seekPastAppend', 'truncateBefore', 'truncateAfter', 'maintain'),
+    ...random.some(0.4, 'checkpoint', 'waitForCaughtUp', 'resumeFeed'),
   ]
   const actions = actionsOf(random)
   const step = (name: keyof Actions) =>
     ({ do: name, pauseMs: random.maybe(0.6, 0, 1, 10, 100, 2 * SECOND), ...actions[name]() }) as Step
 
   return {
-    isOnFollower,
+    remote,
     // A follower sees only what is synced, and its consumers hold nothing.
-    sync: random.maybe(isOnFollower ? 0 : 0.3, 'never'),
-    retention: random.maybe(isOnFollower ? 0 : 0.5, 'maxSegments', 'deleteConsumed'),
+    sync: random.maybe(remote ? 0 : 0.3, 'never'),
+    retention: random.maybe(remote ? 0 : 0.5, 'maxSegments', 'deleteConsumed'),
     diskLatencyMs: random.maybe(0.6, 2, 20),
     sinkLatencyMs: random.maybe(0.8, 1, 20, 200),
     steps: Array.from({ length: 30 }, () => step(random.pick(...names))),
@@ -123,6 +132,12 @@ function actionsOf(random: Random): { [Name in keyof Actions]: () => Actions[Nam
     intrude: () => ({ by: random.pick('run', 'loop', 'consume', 'drain'), fraction: fraction() }),
     catchUp: () => ({}),
     restart: () => ({ by: random.pick('close', 'kill', 'crash'), unreadableMs: random.maybe(0.3, 5 * SECOND) }),
+    maintain: () => ({ by: random.pick('trim', 'backup') }),
+    checkpoint: () => ({}),
+    waitForCaughtUp: () => ({}),
+    resumeFeed: () => ({
+      target: { kind: random.pick('position', 'position', 'replaced', 'foreign'), fraction: fraction() },
+    }),
     truncateBefore: () => ({ fraction: fraction() }),
     truncateAfter: () => ({ count: random.pick(1, 5, 20) }),
   }

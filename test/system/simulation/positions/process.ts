@@ -1,26 +1,13 @@
-import {
-  type From,
-  followWal,
-  json,
-  openWal,
-  type Wal,
-  type WalConsumer,
-  type WalError,
-  type WalFollower,
-} from '../../../../src/index.js'
+import type { From, Wal, WalConsumer, WalError } from '../../../../src/index.js'
 import type { Random } from '../random.js'
 import { type Run, withoutValues } from '../run.js'
 import { clock, never, SECOND } from '../time.js'
 import type { Disk } from '../world/disk.js'
 import type { Ledger } from './ledger.js'
+import { type Logs, NAME, openLogs, type Payload } from './logs.js'
 import { type Actions, type HandlePlan, KEYS, type Plan, type ReaderPlan, type Target } from './plan.js'
 import { passes, Reader } from './reader.js'
 import { type Destination, destinationOf } from './targets.js'
-
-export interface Payload {
-  id: number
-  filler: string
-}
 
 /** What outlives a process. */
 export interface World {
@@ -29,6 +16,7 @@ export interface World {
   readonly random: Random
   readonly disk: Disk
   readonly ledger: Ledger
+  directory: string
   outage: { key?: string | undefined; until: number }
   unreadableUntil: number
   /** The consumer of a follower cannot be deleted, so a new one gets another directory. */
@@ -37,23 +25,14 @@ export interface World {
   mayHaveDiverged: boolean
 }
 
-export const NAME = 'mailer'
-const RETENTION = {
-  maxSegments: { maxSegments: 2 },
-  deleteConsumed: { deleteConsumed: true, holdForConsumers: [NAME] },
-}
-
-const ignore = () => {}
-const logger = { debug: ignore, info: ignore, warn: ignore, error: ignore }
-
 /** One life of the service. Each method makes a call of the product, and records what that promises in the ledger. */
 export class Process {
   readonly world: World
   readonly run: Run
   readonly ledger: Ledger
   readonly wal: Wal<Payload>
-  /** The log that the consumer reads. */
-  readonly log: WalFollower<Payload>
+  readonly log: Logs['log']
+  readonly logs: Logs
   /** The seeks to a valid target that have not settled. */
   readonly seeks = new Set<Promise<unknown>>()
   /** Counts the calls that have moved the consumer. */
@@ -67,21 +46,18 @@ export class Process {
 
   static async start(world: World): Promise<Process> {
     const { plan, disk, ledger } = world
-    const common = { encoding: json<Payload>(), fileSystem: disk.fileSystem, logger }
-    const retention = plan.retention && RETENTION[plan.retention]
-    const sizes = { segmentMaxBytes: 16_384, reserveBytes: 32_768, readCacheBytes: 65_536 }
-    const wal = await openWal('/log', { ...common, ...sizes, retention, sync: plan.sync })
-    if (plan.sync === 'never') ledger.truncateAfter(wal.lastIndex)
-    const log = plan.isOnFollower ? await followWal('/log', { ...common, pollIntervalMs: SECOND }) : wal
-    return new Process(world, wal, log)
+    const logs = await openLogs(world.directory, plan, disk)
+    if (plan.sync === 'never') ledger.truncateAfter(logs.wal.lastIndex)
+    return new Process(world, logs)
   }
 
-  private constructor(world: World, wal: Wal<Payload>, log: WalFollower<Payload>) {
+  private constructor(world: World, logs: Logs) {
     this.world = world
     this.run = world.run
     this.ledger = world.ledger
-    this.wal = wal
-    this.log = log
+    this.logs = logs
+    this.wal = logs.wal
+    this.log = logs.log
     this.hasDiskFault = clock.now < world.unreadableUntil
   }
 
@@ -101,14 +77,16 @@ export class Process {
     const items = Array.from({ length: count }, add)
     this.#allowForFilter()
     const filler = 'x'.repeat(bytes)
-    await this.wal.appendEntries(items.map(({ id, key, timestamp }) => ({ data: { id, filler }, key, timestamp })))
+    await this.logs.writer.appendEntries(
+      items.map(({ id, key, timestamp }) => ({ data: { id, filler }, key, timestamp })),
+    )
     await Promise.all(items.map(async item => (item.position = await this.wal.entryId(item.index))))
   }
 
   // ---- handles and readers
 
   get directory(): string | undefined {
-    return this.world.plan.isOnFollower && this.world.followerDirectory
+    return this.world.plan.remote && this.world.followerDirectory
   }
 
   get handle(): WalConsumer<Payload> {
@@ -170,7 +148,7 @@ export class Process {
     this.reader?.expectEnd()
     await this.settleSeeks()
     await this.store('close', () => this.log.close())
-    await this.wal.close().catch(error => this.checkError('close', error))
+    await this.logs.closeWriter().catch(error => this.checkError('close', error))
     await this.reader?.ended
   }
 
@@ -187,7 +165,7 @@ export class Process {
   // ---- moving
 
   destinationOf(target: Target): Destination {
-    return destinationOf(target, this.log, this.ledger)
+    return destinationOf(target, this.logs.bounds, this.ledger)
   }
 
   async seek(handle: WalConsumer<Payload>, { from, nextIndex }: Destination): Promise<void> {
@@ -200,7 +178,7 @@ export class Process {
     const move = this.#beginMove(nextIndex)
     const isStored = await this.#track(handle.seek(from), nextIndex)
     // A removal that had begun before the call moves these two targets, and makes the others fail.
-    if (from === 'start' || 'timestamp' in Object(from)) this.ledger.mayMiss(({ index }) => index < this.log.firstIndex)
+    if (from === 'start' || 'timestamp' in Object(from)) this.ledger.mayMiss(({ index }) => index < this.wal.firstIndex)
     if (!isStored || move !== this.moves) return
     this.ledger.storeSeek(nextIndex)
     this.world.mayHaveDiverged = false
@@ -208,7 +186,7 @@ export class Process {
 
   /** The seeks that the guide advises must skip nothing, so what is owed stays owed. */
   async recoverAt(handle: WalConsumer<Payload>, from: Extract<From, 'start' | number>): Promise<void> {
-    const { firstIndex } = this.log
+    const { firstIndex } = this.logs.bounds
     const nextIndex = from === 'start' ? firstIndex : Math.max(from, firstIndex)
     this.run.trace('recovers at', nextIndex)
     this.ledger.mayRepeat(({ index }) => index >= nextIndex)
@@ -244,7 +222,7 @@ export class Process {
     if (outcome.status === 'fulfilled') return true
 
     // The ledger has expected a move, and no longer knows what was owed before it.
-    if (outcome.reason.lost === 'before' && nextIndex < this.log.firstIndex) this.ledger.set('optional', () => true)
+    if (outcome.reason.lost === 'before' && nextIndex < this.wal.firstIndex) this.ledger.set('optional', () => true)
     else this.checkError('seek', outcome.reason)
     return false
   }

@@ -1,8 +1,9 @@
 import type { Entry, WalConsumer, WalError } from '../../../../src/index.js'
 import { clock, never, SECOND, sleep } from '../time.js'
 import type { Item } from './ledger.js'
+import type { Payload } from './logs.js'
 import type { HandlePlan, ReaderPlan } from './plan.js'
-import type { Payload, Process } from './process.js'
+import type { Process } from './process.js'
 
 const RETRY_MS = SECOND
 
