@@ -55,8 +55,9 @@ describe.each(everyOrder(LOWEST, 4, 6))('with members at %i, %i and %i', (...ind
   it.each([retention, consumed])('retention with %o follows the slowest consumer', async retention => {
     const wal = await open(await closedLog(), { retention })
     const log = internalsOf(wal)!.log as LogBackend<unknown>
-    await fill(wal, LAST_INDEX + 1)
     for (const index of indexes.toSorted()) {
+      // A rotation starts a pass of retention, which otherwise waits for its timer.
+      await fill(wal, wal.lastIndex + 1)
       await expectToStopAt(wal, index + 1)
       expect(await log.lowestHold()).toMatchObject({ name: nameOf(index), from: index + 1 })
       await wal.consumer(nameOf(index)).checkpoint(LAST_INDEX)
