@@ -94,6 +94,7 @@ export function installVirtualTime(): void {
     setTimeout: (callback: () => void, delayMs: number) => schedule(delayMs >= 1 ? delayMs : 1, callback),
     setImmediate: (callback: () => void) => schedule(0, callback),
     clearTimeout: cancel,
+    clearImmediate: cancel,
     // The product uses an interval only to keep the process alive.
     setInterval: () => undefined,
     clearInterval: cancel,
