@@ -1,4 +1,4 @@
-import { cpSync, existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { internalsOf } from '../../src/core/internals.js'
 import { inspectWal } from '../../src/extensions/admin/index.js'
@@ -37,6 +37,13 @@ async function corrupt(directory: string, text: string): Promise<void> {
   const bytes = readFileSync(path)
   bytes[bytes.indexOf(text)]! ^= 1
   writeFileSync(path, bytes)
+}
+
+/** Stores in 'crashed' what the open log would leave if it were killed before it could replace `watermark`. */
+function crashWith(watermark: Buffer): void {
+  cpSync('log', 'crashed', { recursive: true, filter: path => !/lock[^\\/]*$/.test(path) })
+  writeFileSync('crashed/watermark', watermark)
+  writeFileSync('crashed/lock', '')
 }
 
 /** Runs `action` before the command's first lock, which is that of its source. */
@@ -117,9 +124,7 @@ it("applies a crashed writer's last deletion, reports its torn write, and does n
     const watermark = readFileSync('log/watermark')
     await wal.deleteKey('person', '')
     await wal.append('entry 6')
-    cpSync('log', 'crashed', { recursive: true, filter: path => !/lock[^\\/]*$/.test(path) })
-    writeFileSync('crashed/watermark', watermark)
-    writeFileSync('crashed/lock', '')
+    crashWith(watermark)
   })
   await corrupt('crashed', 'entry 6')
   const source = () => fileContents().filter(([path]) => path.startsWith('crashed'))
@@ -128,6 +133,30 @@ it("applies a crashed writer's last deletion, reports its torn write, and does n
   expect(await walrus('copy crashed copy')).toMatchObject({ status: 0, err: expect.stringContaining('torn write') })
   expect(await indexes('cat copy')).toEqual([2, 3, 4, 5])
   expect(source()).toEqual(before)
+})
+
+describe('while the command holds the lock', () => {
+  it("cat and ship --once find a crashed writer's last entry", async () => {
+    await withLog(async wal => {
+      await wal.rotate()
+      const watermark = readFileSync('log/watermark')
+      await wal.append('entry 5')
+      crashWith(watermark)
+    })
+    mkdirSync('archive')
+
+    const seen: unknown[] = []
+    onceStaged(async () => seen.push(await indexes('cat crashed'), (await walrus('ship crashed archive --once')).err))
+    await walrus('copy crashed copy')
+    expect(seen).toEqual([[1, 2, 3, 4, 5], expect.stringContaining('Shipped up to index 5')])
+  })
+
+  it('a closed log is reported as closed, and refuses a writer', async () => {
+    const seen: unknown[] = []
+    onceStaged(async () => seen.push((await inspectWal('log')).writer, await openLog('log').catch(error => error.code)))
+    await walrus('copy log copy')
+    expect(seen).toEqual([{ state: 'closed' }, 'WAL_LOCKED'])
+  })
 })
 
 describe('a source that the command can only read', () => {
