@@ -1,9 +1,10 @@
 import { cpSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { pipeline } from 'node:stream/promises'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { internalsOf } from '../../src/core/internals.js'
 import { inspectWal } from '../../src/extensions/admin/index.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
-import type { Wal } from '../../src/index.js'
+import { json, openWal, type Wal } from '../../src/index.js'
 import { withClosing } from '../../src/util/promises.js'
 import { openLog } from '../helpers/open-log.js'
 import { fileContents, indexes, useWorkingDirectory, walrus } from './in-process.js'
@@ -83,6 +84,22 @@ it('tells a startIndex from omitted entries, also if the first writer appended n
   const hasFirstEntry = async (wal: Wal<string>) => internalsOf(wal)!.history.hasFirstEntry
   expect(await withLog(hasFirstEntry, 'whole')).toBe(true)
   expect(await withLog(hasFirstEntry, 'rest')).toBe(false)
+})
+
+it("compares a producer's resent chunk only if the encoding is unchanged", async () => {
+  function send<T>(wal: Wal<T>, chunks: T[]): Promise<void> {
+    let sequence = 0
+    return pipeline(chunks, wal.writable({ producer: { id: 'p', sequence: () => ++sequence } }))
+  }
+  await withLog(wal => send(wal, ['{"a": 1}']), 'lines')
+  await walrus('copy lines same')
+  await walrus('copy lines parsed --encoding json')
+
+  await expect(withLog(wal => send(wal, ['{"a":1}']), 'same')).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
+  await withClosing(await openWal('parsed', { encoding: json<{ a: number }>() }), wal =>
+    send(wal, [{ a: 1 }, { a: 2 }]),
+  )
+  expect(await indexes('cat parsed')).toEqual([1, 2])
 })
 
 it('refuses a source that has a writer', () => withLog(() => expectRefusal('copy log copy', 'WAL_LOCKED')))
