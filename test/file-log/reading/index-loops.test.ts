@@ -70,6 +70,25 @@ describe.each<LogOptions>([{}, { format: 'ndjson' }, { compression: 'gzip' }])('
       expect(loop(reader, 101, 200)).toEqual([...texts('old', 101, kept), ...texts('new', kept + 1, 200)])
   })
 
+  it('keeps nothing that it has read ahead during a truncation', async () => {
+    const { wal } = await reopened(options)
+    const truncation = wal.truncateAfter(105)
+    expect(loop(wal, 1, 100)).toEqual(texts('old', 1, 100))
+    await truncation
+    await wal.appendBatch(texts('new', 106, 200))
+    expect(loop(wal, 101, 200)).toEqual([...texts('old', 101, 105), ...texts('new', 106, 200)])
+  })
+
+  it('continues during and after a rotation', async () => {
+    const wal = track(await openLog(new SimulatedFileSystem(), options))
+    await wal.appendBatch(texts('old', 1, 200))
+    const rotation = wal.rotate()
+    expect(loop(wal, 1, 100)).toEqual(texts('old', 1, 100))
+    await rotation
+    await wal.appendBatch(texts('old', 201, 300))
+    expect(loop(wal, 101, 300)).toEqual(texts('old', 101, 300))
+  })
+
   it.skipIf(options.format === 'ndjson')('returns no erased entry', async () => {
     const { wal, follower, readers } = await midLoop()
     await wal.deleteKey('person', 'deleted')
@@ -116,6 +135,21 @@ it('gives each payload its own memory while the loops of two logs take turns', a
   })
   expect(payloads.map(String)).toEqual(texts('old', 1, 200))
   expect(new Set(payloads.map(({ buffer }) => buffer)).size).toBe(200)
+})
+
+it('tolerates a decoder that reads another log and then wipes its input', async () => {
+  const { fs, wal } = await reopened()
+  let otherIndex = 500
+  function decode(stored: Uint8Array): string {
+    wal.getSync(otherIndex++)
+    const value = Buffer.from(stored).toString()
+    new Uint8Array(stored.buffer).fill(0)
+    return value
+  }
+
+  const { name, encode } = text()
+  const follower = track(await followWal(directory, { fileSystem: fs, encoding: { name, encode, decode } }))
+  expect(loop(follower, 1, 200)).toEqual(texts('old', 1, 200))
 })
 
 describe('beside corruption', () => {
