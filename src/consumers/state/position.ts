@@ -392,7 +392,11 @@ export class ReadPosition<T> {
     const moves = this.#moves
     const id = moves.nextId()
     const apply = (place: Place) => {
-      if (moves.isOvertaken(id)) return
+      if (moves.isOvertaken(id)) {
+        // The caller of seek() must still learn that its target is not in the log.
+        if (onSought !== undefined) this.#positionOf(place)
+        return
+      }
       const position = this.#positionOf(place)
       moves.apply(id)
       if (place.kind === 'start') this.#provisionalStart = position

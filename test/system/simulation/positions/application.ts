@@ -156,8 +156,12 @@ class Operator {
     const { reader } = this.#process
     if (reader === undefined) return
     let acting: Promise<void> | undefined
-    const called = new Promise<void>(resolve => (reader.duringCall = () => (acting = action().then(resolve))))
-    await this.#process.write(1)
+    // The action waits for the append, because a shared log refuses a seek past one that is not acknowledged.
+    const writing = this.#process.write(1)
+    const called = new Promise<void>(resolve => {
+      reader.duringCall = () => (acting = writing.then(action).then(resolve))
+    })
+    await writing
     await Promise.race([called, sleep(REACTION_MS)])
     reader.duringCall = undefined
     await acting
