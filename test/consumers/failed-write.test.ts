@@ -15,7 +15,7 @@ describe.each(['EIO', 'ENOSPC'] as const)('an idle run whose checkpoint write ha
       await turns()
     }
 
-    const consumer = wal.consumer('mailer')
+    const consumer = wal.consumer('mailer', { checkpointIntervalMs: 60_000 })
     const running = consumer.run(() => undefined)
     await passSeconds(1)
     const stored: number[] = []
