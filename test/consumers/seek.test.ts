@@ -2,6 +2,7 @@ import { Readable } from 'node:stream'
 import { describe, expect, it } from 'vitest'
 import { followWal, project, text } from '../../src/index.js'
 import { deferred } from '../../src/util/waiters.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import { fill, open, range, runUntil } from './helpers.js'
 
@@ -293,6 +294,16 @@ describe('checkpoint() of a new consumer', () => {
     wal.consumer('new', { from: 'end' })
     await wal.consumer('new').checkpoint()
     expect(await afterCrash('new')).toBe(9)
+  })
+
+  it('does not hide the warning if entries are deleted before the first read', async () => {
+    const { logger, lines } = fakeLogger()
+    await using wal = (await open({ logger })).wal
+    await wal.consumer('new').checkpoint()
+    await wal.append('deleted')
+    await wal.truncateBefore(await wal.append('kept'))
+    await wal.consumer('new').chunks().next()
+    expect(lines.map(line => line.message)).toContain('a new consumer starts after deleted entries')
   })
 
   it('stores the start of a reader that has received nothing', async () => {

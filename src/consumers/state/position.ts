@@ -9,7 +9,7 @@ import type { Checkpoint, WriteSchedule } from '../checkpoints/checkpoint.js'
 import { LoopDeliveries } from './loop-deliveries.js'
 import { Moves, type Search } from './moves.js'
 import { PositionWait } from './position-wait.js'
-import { findPlace, type Place, placeAtHand, type Start } from './start.js'
+import { findPlace, type Place, placeAtHand, resolveSeek, type Start } from './start.js'
 
 export interface ActiveReader {
   /** Whether it belongs to project(), so that only the view may move the checkpoint. */
@@ -230,7 +230,7 @@ export class ReadPosition<T> {
       return this.openCursor(start, options, schedule, signal)
     }
 
-    if (current === undefined) this.#warnIfLate(start)
+    if (current === undefined || current.index + 1 < this.#log.firstIndex) this.#warnIfLate(start)
     return this.#openAtStart(options, schedule)
   }
 
@@ -308,8 +308,17 @@ export class ReadPosition<T> {
     if (this.isReloading)
       return this.reload(start, schedule, signal).then(() => this.begin(start, schedule, signal) ?? this.moving)
 
-    this.#warnIfLate(start)
-    return this.#move(start, schedule, signal)
+    if (this.#reader === undefined) {
+      // Another process may have used the name since this one opened it.
+      this.#checkpoint.reread()
+      if (!this.#isNew) return void this.#onOwesLess()
+    }
+
+    // A reader asks a shared log's owner for the first index itself.
+    const needsFirstIndex = start.kind === 'start' && this.#reader === undefined
+    const moved = this.#move(needsFirstIndex ? resolveSeek(this.#config, 'start', signal) : start, schedule, signal)
+    if (moved === undefined) this.#warnIfLate(start)
+    return moved?.then(() => this.#warnIfLate(start))
   }
 
   /** The `from` that counts for a handle: that of the active reader, or else its own, or else that of the oldest handle. */
