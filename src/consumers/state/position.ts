@@ -317,8 +317,13 @@ export class ReadPosition<T> {
     // A reader asks a shared log's owner for the first index itself.
     const needsFirstIndex = start.kind === 'start' && this.#reader === undefined
     const moved = this.#move(needsFirstIndex ? resolveSeek(this.#config, 'start', signal) : start, schedule, signal)
-    if (moved === undefined) this.#warnIfLate(start)
-    return moved?.then(() => this.#warnIfLate(start))
+    return moved === undefined ? void this.#onBegun(start) : moved.then(() => this.#onBegun(start))
+  }
+
+  #onBegun(start: Start): void {
+    this.#warnIfLate(start)
+    // Unlike a seek, a start gives way to the progress that another process stores before the first read.
+    if (this.#reader === undefined) this.#checkpoint.invalidate()
   }
 
   /** The `from` that counts for a handle: that of the active reader, or else its own, or else that of the oldest handle. */
