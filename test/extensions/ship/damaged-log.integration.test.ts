@@ -282,6 +282,28 @@ describe('ship --once of a damaged log', () => {
     expect(await restored()).toEqual(entries(100))
   })
 
+  it.each([
+    ['a deletion that is not uploaded', false],
+    ['a truncation that is shipped', true],
+  ])('does not give a disk snapshot the stubs of %s', async (_, truncates) => {
+    const wal = await openWal('owner', { encoding: text() })
+    await (await shipWal(wal, directoryStore('archive'))).close()
+    for (const data of entries(12))
+      if ((await wal.append(data.padEnd(20_000), { key: 'ada' })) % 3 === 0) await wal.rotate()
+    cpSync('owner', 'log', { recursive: true })
+    await (truncates ? wal.truncateBefore(3) : wal.deleteKey('ada', 'gone'))
+    await wal.compact({ upTo: wal.lastIndex })
+    await (await shipWal(wal, directoryStore('archive'), { objectMaxBytes: 64 << 10 })).close()
+    await wal.close()
+    if (!truncates)
+      for (const name of readdirSync('archive/objects').sort().slice(-2)) rmSync(`archive/objects/${name}`)
+
+    rmSync(segment(0))
+    const { status, err } = await walrus('ship log archive --once')
+    expect(status).not.toBe(0)
+    expect(err).toContain('lacks what is damaged')
+  })
+
   it('says to stop a running writer before its entries count as lost', async () => {
     await appendUpTo(100, { ship: true })
     const wal = await openWal('log', { encoding: text() })
