@@ -18,7 +18,7 @@
 import type { FollowView } from '../../segments/follower/view.js'
 import type { Archive, EntryRange } from './archive.js'
 import type { Extent, RestorePoint } from './object.js'
-import { commonHistory, survivingIndex } from './plan.js'
+import { commonHistory, groupBySegment, survivingIndex } from './plan.js'
 
 /** Tracks how the uploads since the last complete point relate to the shipped state. */
 export class Backlog {
@@ -77,6 +77,23 @@ export class Backlog {
 
 export function erasuresOf({ manifest }: FollowView): number {
   return manifest.erasures ?? 0
+}
+
+/**
+ * The extents among `unshipped` whose stubs may not be those of this log. `matched` has the salts of the segments whose
+ * newest upload matches their file. A deleted segment cannot be compared, but the writer of a disk snapshot would have
+ * started an epoch before it deleted anything.
+ */
+export function unverifiedStubs(
+  unshipped: readonly Extent[],
+  { segments, epochs }: FollowView,
+  matched: Pick<ReadonlySet<string>, 'has'>,
+): Extent[] {
+  const live = new Set(segments.map(({ header }) => header.salt))
+  const isOwn = ({ segment: { salt }, epoch }: Extent) =>
+    live.has(salt) ? matched.has(salt) : epoch.id === epochs.at(-1)!.id
+  const verified = new Set([...groupBySegment(unshipped).values()].flat().filter(isOwn))
+  return unshipped.filter(extent => extent.stubsBefore !== undefined && !verified.has(extent))
 }
 
 /** The entries that were uploaded up to `lastSequence`, but that a restore of `point` lacks. The range may be empty. */

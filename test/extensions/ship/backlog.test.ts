@@ -418,18 +418,47 @@ describe('a disk snapshot that starts after an unfinished upload of the lost mac
     await expectOwnEntries(fixture, snapshot)
   })
 
-  it.each([false, true])(
-    'does not adopt the stubs of entries that it has (with stubs of its own: %s)',
-    async hasStubs => {
-      const { fixture, wal } = await newLog(SMALL_SEGMENTS)
-      await (await fixture.ship(wal)).close()
-      await wal.append('address', { key: 'bob' })
-      await grow(wal, 18, 'ada')
-      if (hasStubs) await summarize(wal, 'bob')
-      const image = fixture.fs.killImage({ seed: 0 })
-      await summarize(wal, 'ada')
-      await fixture.shipPart(wal, 3)
-      await expectOwnEntries(fixture, await fixture.open({ directory: wal.directory }, image))
-    },
-  )
+  /** The owner has uploaded stubs up to entry 10, but not their deletion. The snapshot has those entries. */
+  async function erasedAfterSnapshot({ hasStubs = false } = {}) {
+    const { fixture, wal } = await newLog(SMALL_SEGMENTS)
+    await (await fixture.ship(wal)).close()
+    await wal.append('address', { key: 'bob' })
+    await grow(wal, 18, 'ada')
+    if (hasStubs) await summarize(wal, 'bob')
+    const image = fixture.fs.killImage({ seed: 0 })
+    await summarize(wal, 'ada')
+    await fixture.shipPart(wal, 3)
+    return { fixture, owner: wal, snapshot: await fixture.open({ directory: wal.directory }, image) }
+  }
+
+  it.each([false, true])('does not adopt the stubs of its entries (with stubs of its own: %s)', async hasStubs => {
+    const { fixture, snapshot } = await erasedAfterSnapshot({ hasStubs })
+    await expectOwnEntries(fixture, snapshot)
+  })
+
+  it('does not adopt them if a later object of that upload is lost', async () => {
+    const { fixture, snapshot } = await erasedAfterSnapshot({ hasStubs: true })
+    const lost = fixture.store.names.at(-1)!
+    await fixture.shipPart(snapshot, 0)
+    fixture.store.objects.delete(lost)
+    await expectOwnEntries(fixture, snapshot)
+  })
+
+  it.each([0, 1])('has a gap if it deletes their segment after uploading %d objects of it again', async objects => {
+    const { fixture, snapshot } = await erasedAfterSnapshot()
+    await fixture.shipPart(snapshot, objects)
+    await snapshot.truncateBefore(snapshot.segments()[1]!.firstIndex)
+    const shipper = await fixture.ship(snapshot, SHIPPING)
+
+    await expect(shipper.waitForShipped(6)).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+    await expect(fixture.restore({ index: 6 })).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+    await expectSameLog(await fixture.restored(), snapshot)
+  })
+
+  it('is not suspected while the writer of the stubs is still running', async () => {
+    const { fixture, owner } = await erasedAfterSnapshot()
+    await owner.truncateBefore(owner.segments()[1]!.firstIndex)
+    await (await fixture.ship(owner, SHIPPING)).waitForShipped(6)
+    expect(await dataOf(await fixture.restored({ index: 6 }))).toEqual(['address'])
+  })
 })
