@@ -17,7 +17,7 @@ import { generator } from './simulation.js'
 const LOG = { reserveBytes: 0, segmentMaxBytes: 100_000 }
 const SHIPPING = { objectMaxBytes: 64 << 10, retentionGraceMs: 0 }
 
-/** The indexes of each key's entries since its last replacement. */
+/** The serial numbers of each key's entries since its last replacement. */
 type LiveEntries = Record<string, number[]>
 
 /** What is left if the machine is lost right after an object is stored. */
@@ -29,6 +29,7 @@ interface Loss {
 /**
  * Replaces keys and reclaims their space while backlogs of several objects are uploaded, and restores after every single
  * object. Truncation and erasure never change the live entries here, so a log that ends at n must have those of n.
+ * After reset() or truncateAfter(), several states have ended at n, and any one of them is valid.
  *
  * The seed's lowest three bits select a shipper in another process, erasure and refreshes.
  */
@@ -38,13 +39,18 @@ export class BacklogSimulation {
   readonly #isSeparate: boolean
   readonly #erases: boolean
   readonly #refreshes: boolean
-  /** By last index. */
-  readonly #history: LiveEntries[] = [{}]
+  /** Every state that the log has had, by last index, oldest first. */
+  readonly #history: LiveEntries[][] = [[{}]]
   readonly #losses: Loss[] = []
   readonly #times: number[] = []
   #wal!: Wal<string>
   #working = Promise.resolve()
+  #follower: WalFollower<string> | undefined
   #shippedIndex = 0
+  #serial = 0
+  /** The last index when space was last reclaimed. A truncateAfter() below it would not bring the replaced entries back. */
+  #reclaimedAt = 0
+  #isRewinding = false
 
   constructor(seed: number) {
     this.#random = generator(Math.imul(seed, 7919))
@@ -92,15 +98,42 @@ export class BacklogSimulation {
   async #step(): Promise<void> {
     const wal = this.#wal
     const choice = this.#random(14)
-    if (choice < 2) await wal.truncateBefore(await wal.firstLiveIndex())
+    if (this.#random(40) === 0) await this.#rewind()
+    else if (choice < 2) await this.#reclaim(wal.truncateBefore(await wal.firstLiveIndex()))
     else if (choice < 3) this.#times.push(await this.#fixture.timestamp())
-    else if (choice < 4 && this.#erases) await wal.compact()
+    else if (choice < 4 && this.#erases) await this.#reclaim(wal.compact())
     else {
       const key = `key-${this.#random(5)}`
       const replaces = choice < 11
-      const index = await wal.append('x'.repeat(14_000), { key, ...(replaces && { deletes: 'earlier' }) })
-      this.#history.push(withEntry(this.#history.at(-1)!, key, index, replaces))
+      const data = `${++this.#serial}:`.padEnd(14_000, 'x')
+      const index = await wal.append(data, { key, ...(replaces && { deletes: 'earlier' }) })
+      this.#recordState(index, withEntry(this.#history[index - 1]!.at(-1)!, key, data, replaces))
     }
+  }
+
+  async #reclaim(operation: Promise<unknown>): Promise<void> {
+    await operation
+    this.#reclaimedAt = this.#wal.lastIndex
+  }
+
+  /** Calls truncateAfter(), or reset() with an earlier or a later index. */
+  async #rewind(): Promise<void> {
+    const wal = this.#wal
+    const resets = this.#random(3) === 0
+    const lastIndex = resets
+      ? Math.max(0, wal.lastIndex + 5 - this.#random(30))
+      : Math.max(this.#reclaimedAt, wal.lastIndex - 1 - this.#random(10))
+    this.#shippedIndex = Math.min(this.#shippedIndex, lastIndex)
+    if (resets) this.#recordState(lastIndex, {})
+
+    this.#isRewinding = true
+    await (resets ? this.#reclaim(wal.reset(lastIndex + 1)) : wal.truncateAfter(lastIndex))
+    await this.#follower?.catchUp()
+    this.#isRewinding = false
+  }
+
+  #recordState(lastIndex: number, live: LiveEntries): void {
+    this.#history[lastIndex] = [...(this.#history[lastIndex] ?? []), live]
   }
 
   async #shipUntilKilled(objects: number): Promise<void> {
@@ -122,6 +155,7 @@ export class BacklogSimulation {
     }
 
     const source = await this.#source()
+    if (this.#isSeparate) this.#follower = source
     const retention = { refreshMs: this.#refreshes ? DAY_MS : undefined }
     shipper = await fixture.drive(
       fixture.ship(source, { ...SHIPPING, retention, requestTimeoutMs: 20 * DAY_MS }, store),
@@ -135,11 +169,13 @@ export class BacklogSimulation {
     fixture.kill(shipper)
     await this.#working
     this.#recordLoss(shipper)
-    if (this.#isSeparate) await source.close()
+    await this.#follower?.close()
+    this.#follower = undefined
   }
 
   #recordLoss(shipper: WalShipper | undefined): void {
-    this.#shippedIndex = Math.max(this.#shippedIndex, shipper?.shippedIndex ?? 0)
+    // Until the shipper knows of a rewind, its index belongs to the old history.
+    if (!this.#isRewinding) this.#shippedIndex = Math.max(this.#shippedIndex, shipper?.shippedIndex ?? 0)
     this.#losses.push({ objects: new Map(this.#fixture.store.objects), shippedIndex: this.#shippedIndex })
   }
 
@@ -147,13 +183,15 @@ export class BacklogSimulation {
     const store = new MemoryStore(objects)
     if (this.#random(2) === 0) await pruneArchive(store, { maxAgeMs: 1 })
     const promote = this.#random(3) > 0
-    const { fileSystem, lastIndex, lostRanges } = await this.#restore(store, { promote })
+    const { fileSystem, firstIndex, lastIndex, lostRanges } = await this.#restore(store, { promote })
     expect(lastIndex, 'shipped entries').toBeGreaterThanOrEqual(shippedIndex)
     if (this.#random(3) > 0) return
 
     expect((await verifyArchive(store, { full: true })).findings).toEqual([])
     const salvaged = await restoreWal(store, '/salvaged', { fileSystem, salvage: true })
     expect(lostRanges.at(-1)?.lastIndex ?? lastIndex, 'reported loss').toBeGreaterThanOrEqual(salvaged.lastIndex)
+    // The first key replaces an empty log's only segment. A takeover cannot tell that from a reset(), and refuses.
+    if (!promote && lastIndex < firstIndex) return
     await this.#continueFrom(fileSystem, store, { takeOver: !promote })
   }
 
@@ -165,7 +203,7 @@ export class BacklogSimulation {
 
   async #continueFrom(fs: SimulatedFileSystem, store: MemoryStore, { takeOver = false } = {}): Promise<void> {
     await using wal = await openLog(fs, LOG)
-    await wal.append('next', { key: 'successor' })
+    await wal.append('0:next', { key: 'successor' })
     await (await this.#fixture.ship(wal, { ...SHIPPING, takeOver }, store)).close()
     await pruneArchive(store, { maxAgeMs: 1 })
     await this.#restore(store, {}, await liveEntries(wal))
@@ -175,19 +213,20 @@ export class BacklogSimulation {
     const fileSystem = new SimulatedFileSystem()
     const report = await restoreWal(store, '/log', { ...options, fileSystem })
     await using restored = await followWal('/log', { fileSystem, encoding: text() })
-    expect(await liveEntries(restored), 'live entries').toEqual(expected ?? this.#history[report.lastIndex])
+    const valid = expected === undefined ? this.#history[report.lastIndex] : [expected]
+    expect(valid, 'live entries').toContainEqual(await liveEntries(restored))
     return { ...report, fileSystem }
   }
 }
 
-function withEntry(live: LiveEntries, key: string, index: number, replaces: boolean): LiveEntries {
+function withEntry(live: LiveEntries, key: string, data: string, replaces: boolean): LiveEntries {
   const earlier = replaces ? [] : (live[key] ?? [])
-  return { ...live, [key]: [...earlier, index] }
+  return { ...live, [key]: [...earlier, Number.parseInt(data, 10)] }
 }
 
 async function liveEntries(wal: WalFollower<string>): Promise<LiveEntries> {
   let live: LiveEntries = {}
-  for (const { key, index, firstVersion } of await readAll(wal))
-    live = withEntry(live, key!, index, firstVersion !== undefined)
+  for (const { key, data, firstVersion } of await readAll(wal))
+    live = withEntry(live, key!, data, firstVersion !== undefined)
   return live
 }
