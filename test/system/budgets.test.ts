@@ -57,7 +57,7 @@ describe('atomicWritable()', () => {
     await wal.append('x')
     const log = localAtomicLog(internalsOf(wal)!.log as never, false)
     const appender = new AtomicAppender({ ...log, ...behavior })
-    const attempt = () => outcomeOf(appender.append('k', { payloads: [HUGE], refusal }))
+    const attempt = () => outcomeOf(appender.append('k', { payloads: [HUGE], parsedBytes: 0, refusal }))
 
     const [first, overlapping] = await Promise.all([attempt(), attempt()])
     expect([first === overlapping, overlapping]).toEqual([false, 'WAL_OVERLOADED'])
