@@ -307,6 +307,14 @@ export class Reading<T> {
     const needed = last ? last.index + 1 : this.#earliestStart(entries)
     const isPlainTail = live && to === undefined && key === undefined
     const mayMeetDeletion = !isPlainTail && entries.some(entry => this.#mayOmit(entry))
-    return needed >= this.#firstAtEnd! && !mayMeetDeletion
+    const mayDoubtStart = last === undefined && needed === this.#firstAtEnd && this.#hasUnknownStart(entries)
+    return needed >= this.#firstAtEnd! && !mayMeetDeletion && !mayDoubtStart
+  }
+
+  /** Once the entries before a timestamp are deleted, a read with an end cannot tell that it needed none of them. */
+  #hasUnknownStart(entries: Appended[]): boolean {
+    const { live, from, to = Infinity } = this.#request
+    const hasNewerEntries = entries.some(({ index }) => index > (live ? to : this.#endAtCall))
+    return typeof from === 'object' && this.#firstAtEnd! > this.#firstAtCall && hasNewerEntries
   }
 }
