@@ -304,6 +304,22 @@ describe('ship --once of a damaged log', () => {
     expect(err).toContain('lacks what is damaged')
   })
 
+  it('borrows a segment from an unfinished upload that has stubs only in another segment', async () => {
+    const wal = await openWal('log', { encoding: text() })
+    await (await shipWal(wal, directoryStore('archive'))).close()
+    await wal.append('address', { key: 'ada' })
+    const kept = entries(14).map(data => data.padEnd(20_000))
+    for (const data of kept) if ((await wal.append(data)) % 3 === 0) await wal.rotate()
+    await wal.compact({ upTo: await wal.deleteKey('ada', 'gone') })
+    await (await shipWal(wal, directoryStore('archive'), { objectMaxBytes: 64 << 10 })).close()
+    await wal.close()
+    rmSync(`archive/objects/${readdirSync('archive/objects').sort().at(-1)}`)
+
+    rmSync(segment(1))
+    expect(await walrus('ship log archive --once')).toMatchObject({ status: 0 })
+    expect(await restored()).toEqual([...kept, 'gone'])
+  })
+
   it('says to stop a running writer before its entries count as lost', async () => {
     await appendUpTo(100, { ship: true })
     const wal = await openWal('log', { encoding: text() })
