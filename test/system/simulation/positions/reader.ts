@@ -144,7 +144,8 @@ export class Reader {
   /** Whether `item` must be finished before this call begins. */
   #precedes(item: Item, call: readonly Item[]): boolean {
     const last = call.at(-1)
-    if (last === undefined || item.index > last.index || call.includes(item)) return false
+    // Compare ids: during the call, a truncation can give a lower index to a new entry.
+    if (last === undefined || item.id > last.id || call.includes(item)) return false
     return this.plan.concurrency === undefined || (item.key !== undefined && item.key === last.key)
   }
 }
