@@ -7,7 +7,7 @@ import type { Ledger } from './ledger.js'
 import { type Logs, NAME, openLogs, type Payload } from './logs.js'
 import { type Actions, type HandlePlan, KEYS, type Plan, type ReaderPlan, type Target } from './plan.js'
 import { passes, Reader } from './reader.js'
-import { type Destination, destinationOf } from './targets.js'
+import { type Destination, destinationOf, indexAtTime } from './targets.js'
 
 /** What outlives a process. */
 export interface World {
@@ -175,10 +175,16 @@ export class Process {
       return this.expectRefusal('seek', handle.seek(from), codes)
     }
 
+    const { committedIndex } = this.logs.bounds
     const move = this.#beginMove(nextIndex)
     const isStored = await this.#track(handle.seek(from), nextIndex)
     // A removal that had begun before the call moves these two targets, and makes the others fail.
-    if (from === 'start' || 'timestamp' in Object(from)) this.ledger.mayMiss(({ index }) => index < this.wal.firstIndex)
+    const { firstIndex } = this.wal
+    if (from === 'start') this.ledger.mayMiss(({ index }) => index < firstIndex)
+    if (typeof from === 'object' && 'timestamp' in from && nextIndex < firstIndex) {
+      const movedTo = indexAtTime(Number(from.timestamp), { firstIndex, committedIndex }, this.ledger)
+      this.ledger.mayMiss(({ index }) => index < movedTo)
+    }
     if (!isStored || move !== this.moves) return
     this.ledger.storeSeek(nextIndex)
     this.world.mayHaveDiverged = false

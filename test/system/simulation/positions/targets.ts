@@ -8,12 +8,16 @@ export interface Destination {
   nextIndex?: number
 }
 
+type Bounds = Pick<WalFollower<unknown>, 'firstIndex' | 'committedIndex'>
+
+/** Where a read from `timestamp` starts. Timestamps can be out of order. */
+export function indexAtTime(timestamp: number, { firstIndex, committedIndex }: Bounds, { items }: Ledger): number {
+  const first = items.slice(firstIndex - 1, committedIndex).find(item => item.timestamp >= timestamp)
+  return first?.index ?? committedIndex + 1
+}
+
 /** Falls back to another kind if the log has no such entry. */
-export function destinationOf(
-  { kind, fraction }: Target,
-  log: Pick<WalFollower<unknown>, 'firstIndex' | 'committedIndex'>,
-  ledger: Ledger,
-): Destination {
+export function destinationOf({ kind, fraction }: Target, log: Bounds, ledger: Ledger): Destination {
   const { items, truncated } = ledger
   const { firstIndex, committedIndex } = log
   // A follower may not have seen this entry yet.
@@ -29,8 +33,7 @@ export function destinationOf(
       return { from: index, nextIndex: index }
     case 'timestamp': {
       const timestamp = items[index - 1]?.timestamp ?? Date.now() + 1
-      const first = items.slice(firstIndex - 1, committedIndex).find(item => item.timestamp >= timestamp)
-      return { from: { timestamp }, nextIndex: first?.index ?? committedIndex + 1 }
+      return { from: { timestamp }, nextIndex: indexAtTime(timestamp, log, ledger) }
     }
     case 'position': {
       const position = items[index - 2]?.position
