@@ -23,8 +23,8 @@ export async function startReaders(service: Service, { count, seed }: Actions['r
 }
 
 function startReader(service: Service, random: Random): void {
-  // The model does not know when a follower notices a cut.
-  const follower = service.cutAt <= service.openedAt ? service.follower : undefined
+  // The model does not know when a follower notices a cut. One at the instant of the open can have come after it.
+  const follower = service.cutAt < service.openedAt ? service.follower : undefined
   const log = random.pick(service.wal, follower ?? service.wal)
   const plan = planRead(random, log, { key: `k${random.below(3)}`, timestamp: Date.now() - random.below(MINUTE) })
   // A read with an end delays retention, which has an oracle of its own.
