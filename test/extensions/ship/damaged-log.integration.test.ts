@@ -176,7 +176,9 @@ describe('ship --once of a damaged log', () => {
     ])('fails, and a repair warns, if the newest segment %s', async (_, loss, damage) => {
       await losePower({ format, ...loss })
       damage()
-      const err = expect.stringMatching(/WAL_CORRUPT.*Cannot tell whether.*would lose every entry after \d+, if.*compare/s)
+      const err = expect.stringMatching(
+        /WAL_CORRUPT.*Cannot tell whether.*would lose every entry after \d+, if.*compare/s,
+      )
       expect(await walrus('ship log archive --once')).toMatchObject({ status: 1, err })
       expect((await walrus('repair log --dry-run')).out).toContain('they may be lost too')
     })
