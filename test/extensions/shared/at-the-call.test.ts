@@ -122,7 +122,8 @@ describe.runIf(CAN_SHARE).each(['the owner', 'another member'])('a shared log in
   it("starts each reader from 'end' at the call", async () => {
     const { wal, owned, folder } = await setUp()
     const sought = wal.consumer('sought', { directory: folder })
-    await owned.append('before', { key: 'key' })
+    // An append to `owned` resolves before the watermark has it, so another member could take it for a new one.
+    await wal.append('before', { key: 'key' })
     const released = holdRequests()
     const from = 'end'
     const seeking = sought.seek(from)
