@@ -49,7 +49,9 @@ export function stepsOf(service: Service): Steps {
 
   async function backup({ stallsMs = 0 } = {}): Promise<string | undefined> {
     const target = `/backup-${++directories}`
-    const running = { startedAt: clock.now }
+    const running = { startedAt: clock.now, keptFrom: Infinity }
+    // A backup cannot stop a deletion that has begun. That has a second to move the first index.
+    after(SECOND, () => (running.keptFrom = service.wal.firstIndex))
     disk.stall(target, endOf(stallsMs))
     service.backups.add(running)
     service.fullReads += 3

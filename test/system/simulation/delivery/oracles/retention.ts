@@ -100,8 +100,9 @@ function deletesOnlyForAReason(service: Service): void {
     const isDue = retention.deleteConsumed || isTooMany || isOld || mustDrop || needsSpace()
     if (!isDue) run.alarm('retention:deleted-early', `${detail}, of ${bytesOnDisk(service)} bytes`)
     if (!service.isUp) return
-    // A backup cannot stop a deletion that has begun, and has no use for the entries that follow a cut.
-    if ([...service.backups].some(({ startedAt }) => since(startedAt) > SECOND && startedAt > service.cutAt))
+    // One deletion can unlink files for seconds after it has moved the first index. A backup has no use for those, nor
+    // for the entries that follow a cut.
+    if ([...service.backups].some(({ startedAt, keptFrom }) => lastIndex >= keptFrom && startedAt > service.cutAt))
       run.alarm('retention:deleted-under-backup', detail)
 
     const holder = consumers.find(
