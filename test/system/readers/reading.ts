@@ -97,6 +97,28 @@ function watchFirstIndex(log: ReadableWal<unknown>): () => number[] {
   return () => indexes.slice(length)
 }
 
+/** Calls `onEnd` when a cursor that `read` opens synchronously reports its end. The reader's own timing does not change. */
+function watchCursorEnd<R>(log: ReadableWal<unknown>, onEnd: () => void, read: () => R): R {
+  const backend = internalsOf(log)!.log
+  const { cursor: open } = backend
+  backend.cursor = options => {
+    const cursor = open.call(backend, options)
+    const next = cursor.next.bind(cursor)
+    cursor.next = () => {
+      const pending = next()
+      // The reader receives the error.
+      pending.then(chunk => chunk ?? onEnd()).catch(() => undefined)
+      return pending
+    }
+    return cursor
+  }
+  try {
+    return read()
+  } finally {
+    backend.cursor = open
+  }
+}
+
 /** Starts a read, and records what it delivers. */
 export class Reading<T> {
   /** Never rejects. */
@@ -191,15 +213,21 @@ export class Reading<T> {
       this.#latestEnd = this.#bounds.committedIndex
     }
 
+    const read = () => wayOf(this.#way)(this.#log, { ...this.#request, signal }, { ready, take, calledAgain })
+    const noteEnd = () => {
+      this.#firstAtEnd ??= this.#bounds.firstIndex
+    }
+
     try {
-      await wayOf(this.#way)(this.#log, { ...this.#request, signal }, { ready, take, calledAgain })
+      // A stream ends some ticks after its cursor. What is deleted in between cannot fail a replay any more.
+      await (this.#request.live ? read() : watchCursorEnd(this.#log, noteEnd, read))
       const isClosed = ['closing', 'closed'].includes(this.#log.status)
       this.#state = signal.aborted || (this.#request.live && isClosed) ? 'stopped' : 'complete'
     } catch (error) {
       this.#state = signal.aborted ? 'stopped' : 'failed'
       if (!signal.aborted) this.error = error as WalError
     }
-    this.#firstAtEnd = this.#bounds.firstIndex
+    noteEnd()
   }
 
   #existedAtCall({ index, serial }: Appended): boolean {
