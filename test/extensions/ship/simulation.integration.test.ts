@@ -8,7 +8,9 @@ const seed = Number(process.env['SEED'] ?? 1)
 const shortSeeds = Array.from({ length: Number(process.env['SEEDS'] ?? 1) }, (_, i) => seed + 1 + i)
 
 it.each(shortSeeds)('restores exactly through three weeks with an incident on each day (seed %d)', async seed => {
-  await new Simulation(seed, { isEventful: true }).run(21)
+  const simulation = new Simulation(seed, { isEventful: true })
+  await simulation.run(21)
+  for (const [event, count] of Object.entries(simulation.history.counts)) expect(count, event).toBeGreaterThan(0)
 })
 
 // Eight consecutive seeds cover every setup.
