@@ -106,6 +106,8 @@ class Generator {
       retry: isCrowd ? { minDelayMs: MINUTE, maxDelayMs: 2 * MINUTE } : random.maybe(0.75, retry),
       agent: random.maybe(0.3, 'fixed', 'function'),
       variesHeaders: random.maybe(policy === 'webhooks' ? 0.3 : 0, true),
+      sendsNdjson: random.maybe(policy === 'webhooks' && !isSequential ? 0.5 : 0, true),
+      failures: random.maybe(policy === 'http' || policy === 'webhooks' ? 0.5 : 0, 'in-body', 'broken', 'early-200'),
       checkpointIntervalMs: random.maybe(0.2, 1, 5 * SECOND, 2 * MINUTE),
       stallTimeoutMs: random.maybe(0.4, 20 * SECOND, 2 * MINUTE),
       filter: random.maybe(isCrowd ? 0 : 0.35, 'prefix', 'data', 'metadata'),

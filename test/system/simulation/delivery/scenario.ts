@@ -1,4 +1,5 @@
 import type { RunDecision, RunOptions, WalOptions } from '../../../../src/index.js'
+import type { Disguise } from '../world/network.js'
 import type { SinkFault } from '../world/sink.js'
 
 /** A service that appends to a log, and whose consumers deliver the entries to sinks. */
@@ -36,6 +37,13 @@ export interface ConsumerPlan {
   agent?: 'fixed' | 'function' | undefined
   /** With `'webhooks'`, the `headers` are a function instead of the `url`. */
   variesHeaders?: boolean | undefined
+  /** With `'webhooks'` and `concurrency`, requests have the default body. */
+  sendsNdjson?: boolean | undefined
+  /**
+   * How the sink's failures arrive: `'in-body'` of a 200, which `check` reads. With `'broken'` and `'early-200'`, an outage
+   * breaks the connection, in the second case after a 200 to a request that the sink has not read.
+   */
+  failures?: Disguise | undefined
   checkpointIntervalMs?: number | undefined
   filter?: 'prefix' | 'data' | 'metadata' | undefined
   stallTimeoutMs?: number | undefined
@@ -129,6 +137,7 @@ export function isValid({ wal, consumers, steps }: Plan): boolean {
     !deadLetter && [policy, retry?.whenExhausted].includes('dead-letter')
   return (
     !consumers.some(lacksDeadLetter) &&
+    consumers.every(({ sendsNdjson, options }) => !sendsNdjson || options.concurrency !== undefined) &&
     (!Array.isArray(holds) || holds.every(exists)) &&
     steps.every(step => !('consumer' in step) || exists(step.consumer)) &&
     !(canPause && consumers.some(consumer => consumer.appends))

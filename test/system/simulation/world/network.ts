@@ -11,7 +11,12 @@ export interface Request {
   readonly signal: AbortSignal
 }
 
-type Server = (request: Request) => Promise<Reply>
+/** A way to fail without an error status. See `ConsumerPlan.failures`. */
+export type Disguise = 'in-body' | 'broken' | 'early-200'
+
+export type Answer = Reply & { disguise?: Disguise | undefined }
+
+type Server = (request: Request) => Promise<Answer>
 
 /** Answers every later `http.request()` with `server`, without sockets. */
 export function serveHttp(server: Server): void {
@@ -31,6 +36,7 @@ class ClientRequest extends EventEmitter implements Request {
   body: Buffer = Buffer.alloc(0)
   readonly #server: Server
   #controller: AbortController | undefined
+  #onWritten: ((error?: Error) => void) | undefined
 
   constructor(server: Server, options: http.RequestOptions) {
     super()
@@ -42,19 +48,33 @@ class ClientRequest extends EventEmitter implements Request {
     return (this.#controller ??= new AbortController()).signal
   }
 
-  write(body: Buffer, done: () => void): void {
+  write(body: Buffer, done: (error?: Error) => void): void {
     this.body = body
-    done()
+    this.#onWritten = done
   }
 
   async end(): Promise<void> {
-    const { status, retryAfterMs } = await this.#server(this)
+    const { status, retryAfterMs, disguise } = await this.#server(this)
     if (status === 0) return
 
-    const headers = retryAfterMs === undefined ? {} : retryAfter(retryAfterMs, status)
-    const response = new Readable({ read: () => response.push(null) })
-    this.emit('response', Object.assign(response, { statusCode: status, headers }))
+    if (disguise === 'broken' || disguise === 'early-200') {
+      if (disguise === 'early-200') this.#respond(200, {})
+      const error = Object.assign(new Error(`write EPIPE instead of ${status}`), { code: 'EPIPE' })
+      this.#onWritten!(error)
+      this.emit('error', error)
+    } else {
+      this.#onWritten!()
+      if (disguise === 'in-body') this.#respond(200, {}, JSON.stringify({ status }))
+      else this.#respond(status, retryAfterMs === undefined ? {} : retryAfter(retryAfterMs, status))
+    }
     this.emit('close')
+  }
+
+  #respond(statusCode: number, headers: object, body?: string): void {
+    const response = new Readable({ read() {} })
+    if (body !== undefined) response.push(body)
+    response.push(null)
+    this.emit('response', Object.assign(response, { statusCode, headers }))
   }
 
   destroy(): void {

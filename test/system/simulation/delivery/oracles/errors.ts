@@ -96,6 +96,7 @@ function explainsFailure(service: Service, consumer: Consumer, error: WalError):
   // An entry that becomes undecodable while it is retried runs out of attempts with the error of its last call.
   const hasBadDecoder = () => allows('undecodableEntry', service.badDecoder.until > runStartedAt)
   if (error instanceof SinkError || error instanceof HttpError || error.code === 'WAL_TIMEOUT') return policy.mayStop
+  if (plan.failures !== undefined && Object(error).code === 'EPIPE') return policy.mayStop
   if (error instanceof ReportError) return !policy.retriesLossReportsForEver
   // The run waits for a dead-letter function that is out of space.
   if (error instanceof AggregateError) return error.errors[0] instanceof ReportError && error.code === undefined
