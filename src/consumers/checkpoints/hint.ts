@@ -33,12 +33,6 @@ export function withHint({ index, epochCounter, epochId }: Position, hint: Hint 
   return { index, epochCounter, epochId, ...(hint && { hint }) }
 }
 
-/** Whether two positions resume at the same entries. A hint is compared in its stored form, which has sorted heads. */
-export function isSamePosition(a: Position, b: Position): boolean {
-  const hintOf = ({ hint, index }: Position) => hint && encodeHint(hint, index, Infinity).toString('hex')
-  return a.index === b.index && a.epochId === b.epochId && hintOf(a) === hintOf(b)
-}
-
 /**
  * Limits a hint to the entries up to `index` that the log still has as the hint's writer saw them. Returns `hint`
  * itself if that is all of them, and undefined if no head is left.
