@@ -232,6 +232,7 @@ function neverStalls(service: Service, consumer: Consumer): void {
       lockstep: consumer.isConcurrent && plan.retry?.jitter === false && hasDeadKey && sink.has('rate'),
       wholeCall: deliverable.every(isDoomed),
       retrySlots: hanging > 0 && hanging >= (plan.options.concurrency ?? Infinity) >> 1,
+      seekWaitsForCalls: calls.some(call => consumer.isVoid(call) && sink.hangs(call.messages)),
       keyLimit: mayBeAtKeyLimit(consumer, sample.owed),
       failedReport: consumer.reports.faults.length > 0 && consumer.calls.length === 0,
       fullDisk: service.waitsForSpace(consumer, clock.now),
