@@ -1,8 +1,5 @@
 import { cpSync, existsSync } from 'node:fs'
 import { expect, it } from 'vitest'
-import { backupWal, verifyWal } from '../../src/extensions/admin/index.js'
-import { openStateStore } from '../../src/extensions/state-store/index.js'
-import { json, openWal } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { indexes, useWorkingDirectory, walrus } from './in-process.js'
 
@@ -20,35 +17,6 @@ it.each([{}, { lock }])('backs up and restores a log without disturbing its writ
     [1, 2, 3],
     [1, 2],
   ])
-})
-
-it('warns of a backup of a changelog without its output, unless the store is closed', async () => {
-  await using changelog = await openWal('changelog', { encoding: json() })
-  await using output = await openWal('output', { encoding: json() })
-  const store = await openStateStore(changelog, { output })
-  await store.update(tx => tx.emit(1))
-  const warning = /Warning: .*store\.backup\(/
-  expect(await walrus('backup changelog open')).toMatchObject({ status: 0, err: expect.stringMatching(warning) })
-
-  await store.close()
-  expect(await walrus('backup changelog closed')).toMatchObject({ status: 0, err: expect.not.stringMatching(warning) })
-  expect(await walrus('restore open restored')).toMatchObject({ status: 0, err: expect.not.stringMatching(warning) })
-})
-
-it("names the logs one level down if it gets the folder of a state store's backup", async () => {
-  await using changelog = await openWal('changelog', { encoding: json() })
-  await using output = await openWal('output', { encoding: json() })
-  await using store = await openStateStore(changelog, { output })
-  await store.backup('monday')
-  cpSync('monday/output', 'monday/unfinished.tmp', { recursive: true })
-
-  const message = expect.stringContaining('These subdirectories hold logs: changelog, output. ')
-  for (const command of ['verify monday', 'restore monday restored'])
-    expect(await walrus(command)).toMatchObject({ status: 1, err: message })
-  await expect(verifyWal('monday')).rejects.toMatchObject({ code: 'WAL_NOT_FOUND', message })
-  await expect(backupWal('monday', 'restored')).rejects.toMatchObject({ code: 'WAL_NOT_FOUND', message })
-  expect(existsSync('restored')).toBe(false)
-  expect((await walrus('verify missing')).err).not.toContain('subdirectories')
 })
 
 it.each(['append log', 'trim log --before 1', 'repair log --yes', 'copy log copy', 'consumers reset log view'])(

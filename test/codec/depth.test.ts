@@ -5,7 +5,6 @@ import { encodeData } from '../../src/codec/encodings/encoding.js'
 import { isJsonTooDeep, MAX_DEPTH, TOO_DEEP } from '../../src/core/depth.js'
 import { copyWal } from '../../src/extensions/admin/index.js'
 import { encodeCall } from '../../src/extensions/calls/messages.js'
-import { openStateStore } from '../../src/extensions/state-store/index.js'
 import { MemoryStorage, openMemoryWal } from '../../src/extensions/testing/index.js'
 import { bytes, type Encoding, json, structured } from '../../src/index.js'
 import { nested, nestedJson } from '../helpers/nested.js'
@@ -84,20 +83,6 @@ describe('new values', () => {
     expect(() => encodeCall({ name: 'f', timeoutMs: 1, args: [nested(MAX_DEPTH + 1)] })).toThrow(
       `${MAX_DEPTH} levels deep`,
     )
-  })
-
-  test.each(Object.entries(ENCODINGS))('the records of a changelog in %s do not count', async (_, encoding) => {
-    await using changelog = await openMemoryWal({ encoding, maxEntryBytes: 64 << 10 })
-    const store = await openStateStore(changelog)
-    // The second is so large that set() encodes it to check its size.
-    const values = [nested(MAX_DEPTH), nested(MAX_DEPTH, a => ({ a, padding: 'x'.repeat(20) }))]
-    await store.update(tx => tx.set('small', values[0]))
-    await store.update(tx => tx.set('large', values[1]))
-    await store.close()
-
-    await using reopened = await openStateStore(changelog)
-    expect([reopened.get('small'), reopened.get('large')]).toEqual(values)
-    await expect(changelog.append(nested(MAX_DEPTH + 1))).rejects.toEqual(tooDeep)
   })
 })
 

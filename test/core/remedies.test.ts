@@ -1,7 +1,6 @@
 import { expect, it } from 'vitest'
 import { backupWal } from '../../src/extensions/admin/index.js'
 import { forwardToHttp } from '../../src/extensions/http/index.js'
-import { openStateStore } from '../../src/extensions/state-store/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { bytes, followWal, json, openWal, type Wal } from '../../src/index.js'
 import { sharedFixture } from '../extensions/shared/helpers.js'
@@ -26,8 +25,7 @@ it('names a wrong argument by its public type', async () => {
   const fileSystem = new SimulatedFileSystem()
   const wal = await openLog(fileSystem, { encoding: json() })
   await using follower = await followWal('/log', { fileSystem, encoding: json() })
-  await using store = await openStateStore(wal)
-  const values: Record<string, unknown> = { Wal: wal, WalFollower: follower, StateStore: store }
+  const values: Record<string, unknown> = { Wal: wal, WalFollower: follower }
   if (CAN_SHARE) values['SharedWal'] = await sharedFixture().share()
 
   for (const [type, value] of Object.entries(values))

@@ -8,7 +8,6 @@ import { createProgram } from '../../src/cli/main.js'
 import { forwardToHttp } from '../../src/extensions/http/index.js'
 import { inspectorFor } from '../../src/extensions/inspector/index.js'
 import { openJetStreamWal } from '../../src/extensions/jetstream/index.js'
-import { resolveOptions } from '../../src/extensions/pino/options.js'
 import { pruneArchive, restoreWal, s3, shipWal, verifyArchive } from '../../src/extensions/ship/index.js'
 import { openWal, readModel, type Wal } from '../../src/index.js'
 import { useWorkingDirectory, walrus } from '../cli/in-process.js'
@@ -25,7 +24,6 @@ const store = new MemoryStore()
 const connection = { request() {}, subscribe() {}, closed() {} } as never
 const forward = (wal: Wal<string>, options: object) =>
   forwardToHttp(wal.consumer('a'), { url: 'http://localhost:1', ...options })
-const pino = (tls: unknown) => resolveOptions({ directory: 'a', url: 'https://localhost:1', tls: tls as never })
 
 const calls: [name: string, call: (wal: Wal<string>) => unknown][] = [
   ["'encryptionKey' of restoreWal()", () => restoreWal(store, 'a', { encryptionKey: secret })],
@@ -48,9 +46,6 @@ const calls: [name: string, call: (wal: Wal<string>) => unknown][] = [
   ["'url'", wal => forward(wal, { url: `user:${SECRET}@localhost` })],
   ["'headers'", wal => forward(wal, { headers: `Bearer ${SECRET}` })],
   ["'agent'", wal => forward(wal, { agent: url })],
-  ["'tls'", () => pino(SECRET)],
-  ["'tls.key'", () => pino({ key: SECRET })],
-  ["'tls.ca'", () => pino({ ca: [SECRET] })],
   ["'connection'", () => openJetStreamWal(url, 'a')],
   ["'monitorUrl'", () => openJetStreamWal(connection, 'a', { monitorUrl: url })],
   ["'lock'", () => openWal('a', { lock: url })],

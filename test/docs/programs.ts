@@ -1,7 +1,7 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { transformSync } from 'rolldown/utils'
-import { programDirectory } from '../extensions/pino/app.js'
+import { programDirectory } from '../helpers/program.js'
 import { fromRoot } from '../helpers/project.js'
 
 /** Returns the samples of a page, in order. */

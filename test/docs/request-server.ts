@@ -1,7 +1,7 @@
 // Builds server processes from the samples of the ingestion guide.
 import { expect } from 'vitest'
 import { eventually } from '../extensions/jetstream/helpers.js'
-import { startProgram } from '../extensions/pino/app.js'
+import { startProgram } from '../helpers/program.js'
 import { sample } from './programs.js'
 
 export const PAGE = 'guides/exactly-once-ingestion.md'

@@ -27,7 +27,6 @@ const STANDALONE: Record<string, RegExp> = {
   'projections/sqlite-view': /^apples 10\nbread 2$/m,
   'exactly-once-ingestion/import-flights': /^skipped 20000 and appended 0\n$/,
   'exactly-once-ingestion/payment-inbox': /^(pay-\d duplicate\n){3}$/,
-  'durable-in-memory-state/sessions': /^ada has 4 visits\n$/,
   'durable-in-memory-state/search-index': /^note-1,note-2\n$/,
   'event-sourced-service/accounts': /^2 of 3 .*\n{ balance: 0, version: 6 }\n$/,
   'integrations/emmett': /^Confirmed now: nobody\nAt the table: \w+, \w+, \w+\n$/,
@@ -183,13 +182,6 @@ it.each([
   expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))
 })
 
-it('prints the tested collector.ts unchanged in collector.md', () => {
-  const example = sourceOf('collector/collector')
-  const guide = readFileSync(fromRoot('docs/guides/collector.md'), 'utf8')
-  const blocks = Array.from(guide.matchAll(/^```ts[^\n]*\n(.*?)```/gms), ([, code]) => code!)
-  expect(blocks.join('\n')).toBe(example.slice(example.indexOf('import ')))
-})
-
 it('gives the true line counts of the compared programs in performance.md', () => {
   const cells = readProjectFile('docs/reference/performance.md').matchAll(
     /\[(\d+)\]\([./]+examples\/(comparison\/.+?)\.ts\)/g,
@@ -197,6 +189,6 @@ it('gives the true line counts of the compared programs in performance.md', () =
   const stated = Object.fromEntries(Array.from(cells, ([, count, name]) => [name, Number(count)]))
   const countLines = (name: string) => sourceOf(name).match(/^ *(?!\/\/)\S/gm)!.length
   const compared = examples.filter(name => name.startsWith('comparison/'))
-  expect(compared).toHaveLength(6)
+  expect(compared).toHaveLength(4)
   expect(stated).toEqual(Object.fromEntries(compared.map(name => [name, countLines(name)])))
 })

@@ -11,8 +11,6 @@ export const CAN_SHARE = !IS_WINDOWS
 export const HAS_FILE_MODES = !IS_WINDOWS
 /** The samples need `node:sqlite` with `isTransaction`, which Node.js 22.16 added. */
 export const HAS_SQLITE = process.versions.node.localeCompare('22.16', 'en', { numeric: true }) >= 0
-/** Node.js 22.15 added `module.registerHooks()`. */
-export const HAS_MODULE_HOOKS = process.versions.node.localeCompare('22.15', 'en', { numeric: true }) >= 0
 /** Node.js 22.18 runs a .ts file without a flag. It also has `node:sqlite`. */
 export const CAN_STRIP_TYPES = process.versions.node.localeCompare('22.18', 'en', { numeric: true }) >= 0
 

@@ -3,7 +3,7 @@ import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import { snapshotStore, type WalOptions } from '../../src/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
-import { turns, walError } from '../helpers/waiting.js'
+import { turns } from '../helpers/waiting.js'
 import { range } from '../system/contract/fixture.js'
 
 const track = closeAfterEach()
@@ -44,18 +44,6 @@ describe('the limit of producers', () => {
     await wal.deleteProducer('b1')
     await addProducers('c', 2)
     expect(warnings()).toMatchObject([{ producers: 820, maxProducers: 1024 }, { producers: 821 }])
-  })
-
-  it('is not announced for followed files, but before the application has used what they leave', async () => {
-    const { warnings, addProducers } = await open()
-    await addProducers('walrus-files:app:', 900)
-    await addProducers('a', 99)
-    expect(warnings()).toEqual([])
-    await addProducers('b', 1)
-    expect(warnings()).toMatchObject([{ producers: 1000 }])
-
-    const error = await walError(addProducers('c', 25), 'WAL_TOO_MANY_PRODUCERS')
-    expect(error.message).toMatch(/stored twice\. Keep the ids that begin with 'walrus-files:'/)
   })
 })
 

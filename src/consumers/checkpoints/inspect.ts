@@ -6,7 +6,7 @@ import type { FileSystem } from '../../file-system/types.js'
 import { foreignCheckpointError, stoppedStatus, storedRetries } from './checkpoint.js'
 import { listConsumers } from './checkpoint-directory.js'
 import { readCheckpoint } from './checkpoint-file.js'
-import { isConsumerName, reportedLag } from './name.js'
+import { isConsumerName } from './name.js'
 
 interface InspectedLog {
   firstIndex: number
@@ -40,7 +40,7 @@ function describeCheckpoints(fs: FileSystem, directory: string, names: string[],
     const checkpointIndex = found.kind === 'ok' ? found.position.index : 0
     const processed = Math.max(checkpointIndex, log.firstIndex - 1)
     const heldBytes = log.segments.reduce((sum, { lastIndex, bytes }) => sum + (lastIndex > processed ? bytes : 0), 0)
-    const lagEntries = reportedLag(name, Math.max(0, log.lastIndex - processed))
+    const lagEntries = Math.max(0, log.lastIndex - processed)
     const retries = storedRetries(found.kind === 'ok' ? found.position : undefined)
     const info = { name, checkpointIndex, lagEntries, heldBytes, active: false, ...retries }
 

@@ -1,5 +1,4 @@
 import { WalError } from '../../core/errors.js'
-import { STATE_STORE_NAME } from '../../core/internals.js'
 import type { ConsumerWaitOptions } from '../../core/types/consumers.js'
 import {
   CONSUMER_NAME,
@@ -32,11 +31,6 @@ export function viewOfStart(name: string): string | undefined {
 /** Whether this names the checkpoint of a consumer or the start of a read model. */
 export function isCheckpointName(name: string): boolean {
   return isConsumerName(viewOfStart(name) ?? name)
-}
-
-/** The checkpoint of a state store stays where the state begins. Nothing has to process the entries after it. */
-export function reportedLag(name: string, entriesAfter: number): number {
-  return name === STATE_STORE_NAME ? 0 : entriesAfter
 }
 
 const nameRule: OptionRule = {

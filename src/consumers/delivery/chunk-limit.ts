@@ -10,15 +10,11 @@ const MAX_PROBE_INTERVAL = 64
  * the limit returns to the size that worked, and the next probe comes four times later.
  */
 export class ChunkLimit {
-  #size: number
+  #size = Infinity
   /** The largest size that has succeeded since the limit last shrank, or 0. */
   #proven = 0
   #successes = 0
   #probeInterval = 1
-
-  constructor(size = Infinity) {
-    this.#size = size
-  }
 
   get size(): number {
     return this.#size

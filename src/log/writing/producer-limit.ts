@@ -1,10 +1,10 @@
 import { WalError } from '../../core/errors.js'
-import { FILE_PRODUCER_PREFIX, MAX_PRODUCERS } from '../../core/keys.js'
+import { MAX_PRODUCERS } from '../../core/keys.js'
 import type { Logger } from '../../core/types/opening.js'
 import { nextTick } from '../../util/timers.js'
 
 const WARNING_SHARE = 0.8
-const ADVICE = `Call deleteProducer() only for a source that will never be sent again, because a repeat would then be stored twice. Keep the ids that begin with '${FILE_PRODUCER_PREFIX}'. For uploads and requests, use atomicWritable() instead, which detects a repeat for as long as the log keeps its entries.`
+const ADVICE = `Call deleteProducer() only for a source that will never be sent again, because a repeat would then be stored twice. For uploads and requests, use atomicWritable() instead, which detects a repeat for as long as the log keeps its entries.`
 
 /** Refuses a producer beyond MAX_PRODUCERS, and warns before that. */
 export class ProducerLimit {
@@ -25,19 +25,11 @@ export class ProducerLimit {
       const message = `Cannot add producer '${id}': the log has reached its limit of ${MAX_PRODUCERS} producers. ${ADVICE}`
       throw new WalError('WAL_TOO_MANY_PRODUCERS', message, { producer: id })
     }
-    if (isFile(id) || count <= this.#warnedCount) return
-
-    // followFiles() keeps to a limit of its own, so what matters is how much of the rest the application has used.
-    const files = [...producers.keys()].filter(isFile).length
-    if (count - files < WARNING_SHARE * (MAX_PRODUCERS - files)) return
+    if (count <= this.#warnedCount || count < WARNING_SHARE * MAX_PRODUCERS) return
 
     this.#warnedCount = count
     const fields = { log: this.#logName, producers: count, maxProducers: MAX_PRODUCERS, error: ADVICE }
     // A logger may append to this log, which must not happen in the middle of an admission.
     nextTick(() => this.#logger.warn(fields, 'the log is near its limit of producers'))
   }
-}
-
-function isFile(id: string): boolean {
-  return id.startsWith(FILE_PRODUCER_PREFIX)
 }

@@ -42,13 +42,11 @@ export async function assertIsLog(fs: FileSystem, directory: string): Promise<vo
   throw await noLog(fs, directory)
 }
 
-/** Names the logs one level down, because the folder of a state store's backup is easily taken for a log. */
+/** Names the logs one level down. */
 export async function noLog(fs: FileSystem, directory: string): Promise<WalError> {
   const inside = await logsInside(fs, directory)
   const advice =
-    inside.length === 0
-      ? ''
-      : ` These subdirectories hold logs: ${inside.join(', ')}. Pass each of them in turn. If they come from store.backup(), restore all of them together.`
+    inside.length === 0 ? '' : ` These subdirectories hold logs: ${inside.join(', ')}. Pass each of them in turn.`
   return new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.${advice}`)
 }
 

@@ -3,7 +3,6 @@ import { finished } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
 import { bytes } from '../../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../../src/core/types/log.js'
-import { StoreLog } from '../../../src/extensions/state-store/store-log.js'
 import type { File } from '../../../src/extensions/testing/index.js'
 import { rejection, turns, until, walError } from '../../helpers/waiting.js'
 import {
@@ -203,7 +202,7 @@ export function closeSuite(createFixture: SimulatedFixtureFactory): void {
 
         const closing = wal.close()
         if (when === 'after') await closing
-        const waits = [finished(sink.end()), wal.sync(), wal.waitForCommit(2), new StoreLog(wal).sync()]
+        const waits = [finished(sink.end()), wal.sync(), wal.waitForCommit(2)]
         expect(await Promise.allSettled(waits)).toMatchObject(waits.map(() => ({ status: 'rejected' })))
         await closing
       })

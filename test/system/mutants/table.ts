@@ -23,14 +23,12 @@ import { PROJECTIONS } from './tables/projections.js'
 import { READING } from './tables/reading.js'
 import { SEGMENTS } from './tables/segments.js'
 import { SHIP } from './tables/ship.js'
-import { STATE_STORE } from './tables/state-store.js'
 import { STREAMS } from './tables/streams.js'
 import { TIMING } from './tables/timing.js'
 import { WRITING } from './tables/writing.js'
 
 export const MUTANTS: readonly Mutant[] = [
   ...AGGREGATES,
-  ...STATE_STORE,
   ...CACHES,
   ...CALLS,
   ...CODEC,

@@ -36,14 +36,6 @@ const roles = {
     print((await follower.get(2)).index)
     await sleep(3_600_000)
   },
-
-  /** Logs one line through pino, and then stays idle until it is killed. */
-  async log() {
-    const { default: pino } = await import('pino')
-    pino(pino.transport({ target: 'walrus-wal/pino', options: { directory, url } })).info(`from ${process.pid}`)
-    print(1)
-    await sleep(3_600_000)
-  },
 }
 
 await roles[role]()

@@ -1,6 +1,5 @@
 import { calls } from './calls/application.js'
 import { delivery } from './delivery/application.js'
-import { pino } from './pino/application.js'
 import { positions } from './positions/application.js'
 import { projection } from './projection/application.js'
 import { Random } from './random.js'
@@ -14,7 +13,6 @@ const APPLICATIONS: Record<string, Application<object>> = {
   calls,
   delivery,
   snapshots,
-  pino,
   positions,
   projection,
   requests,

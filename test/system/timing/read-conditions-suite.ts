@@ -1,6 +1,5 @@
 // Each reader and view meets commits that two writers share, holes, and chunks that end inside a commit.
 import { describe, expect, it } from 'vitest'
-import { openStateStore } from '../../../src/extensions/state-store/index.js'
 import { aggregates, json, project, readModel, type Wal } from '../../../src/index.js'
 import { connectBuiltIn, connectWasm } from '../../event-sourcing/projections/drivers.js'
 import { openLog } from '../../helpers/open-log.js'
@@ -138,12 +137,6 @@ const VIEWS = {
   'run() of a read model beside catchUp()': scene => {
     const { model, close } = openModel(scene)
     return { running: model.run(), catchUp: () => model.catchUp(), close }
-  },
-  'a state store': async ({ stage, wal, cell, take }) => {
-    const changelog = await openLog(stage.fs, { ...stage.options, directory: '/changelog', encoding: json() })
-    const store = await openStateStore(changelog)
-    const running = store.process(wal, 'view', take, { onDelete() {}, ...scopeOf(cell) })
-    return { running, close: () => store.close().then(() => changelog.close()) }
   },
 } satisfies Record<string, (scene: Scene) => View | Promise<View>>
 
