@@ -29,7 +29,7 @@ const draining = ({ concurrency, deadKeys = 0 }) =>
         if (key < deadKeys) throw new Error('The endpoint is down')
         await nextTurn()
         assert.equal(index - 1, key + KEYS * rounds[key]++)
-        if (++handled === expected) void consumer.drain()
+        if (++handled === expected) void consumer.stop()
       }
 
       await consumer.run(send, { concurrency, onError: (_, [{ index }]) => decide(index, deadKeys) })

@@ -1,6 +1,6 @@
 // Releases a reservation after ten minutes, even if the process restarts in between.
 // The consumer waits for the deadlines in log order, so use one consumer for each duration. Stop it with close() or a
-// signal, because drain() would wait for the deadline. A backlog shrinks by one reservation per commit.
+// signal, because stop() would wait for the deadline. A backlog shrinks by one reservation per commit.
 import { setTimeout as sleep } from 'node:timers/promises'
 import { aggregates, json, openWal } from 'walrus-wal'
 

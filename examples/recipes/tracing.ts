@@ -28,4 +28,4 @@ const running = billing.run(
 )
 running.catch(error => console.error(error))
 await billing.waitForProcessed(index)
-await billing.drain()
+await billing.stop()

@@ -40,7 +40,7 @@ describe('maxAgeMs', () => {
     const deadLetter = vi.fn()
     const consumer = run({ maxAgeMs: 5000, deadLetter })
     await until(() => sink.calls.length === 1)
-    await consumer.drain()
+    await consumer.stop()
     expect([deadLetter.mock.calls.length, consumer.checkpointIndex]).toEqual([2, 2])
   })
 

@@ -86,7 +86,7 @@ describe('retries', () => {
     const onError: RunOptions<string>['onError'] = (_, [entry]) => (entry!.bytes === undefined ? 'retry' : 'skip')
     const { consumer, calls } = start(wal, { onError }, chunk => chunk.includes(3))
     await until(() => calls.length === 2)
-    await consumer.drain()
+    await consumer.stop()
     expect(consumer.checkpointIndex).toBe(2)
   })
 
@@ -217,10 +217,10 @@ describe.each<[string, RunOptions<string>]>([
     expect(calls.filter(chunk => chunk[0]! % 3 !== 1 || chunk.length % 3 !== 0)).toEqual([])
   })
 
-  it('lets drain() stop between the parts of a chunk', async () => {
+  it('lets stop() stop between the parts of a chunk', async () => {
     const wal = await withBatches(1000)
     const { consumer, calls, running } = start(wal, options, chunk => {
-      if (chunk.length <= 10 && chunk.includes(600)) queueMicrotask(() => void consumer.drain())
+      if (chunk.length <= 10 && chunk.includes(600)) queueMicrotask(() => void consumer.stop())
       return chunk.length > 10
     })
     await running

@@ -157,7 +157,7 @@ it('waits for a consumer that lags, which then receives each live entry again', 
   const consume = async () => {
     const running = consumer.run(entries => void received.push(...entries.map(({ data }) => data)))
     await consumer.waitForCaughtUp()
-    await consumer.drain()
+    await consumer.stop()
     await running
   }
 

@@ -33,7 +33,7 @@ export async function onWalrus({ root, directory, source }) {
   const sink = wal.writable({ input: 'entry', producer: { id: 'feed' } })
   await pipeline(createReadStream(source), lines({ as: 'json', unterminated: 'drop' }), toEntries, sink)
   await Promise.race([running, wal.waitForProcessed('view', wal.lastIndex)])
-  await Promise.all([consumer.drain(), running])
+  await Promise.all([consumer.stop(), running])
 
   assert.deepEqual((await wal.compact()).heldBy, [])
   await wal.close()

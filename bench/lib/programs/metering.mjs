@@ -64,7 +64,7 @@ export async function onStateStore({ root, directory, source, url }) {
 
   const finished = ingest(source, input, 'meter').then(() => alerts.waitForCaughtUp())
   await Promise.race([store.process(input, 'meter', meter), forwardToHttp(alerts, { url }), finished])
-  await alerts.drain()
+  await alerts.stop()
   for (const part of [store, input, changelog, output]) await part.close()
 }
 

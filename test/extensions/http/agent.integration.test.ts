@@ -93,7 +93,7 @@ async function forward(keys: string[], options: ForwardOptions<string>): Promise
   await wal.appendEntries(keys.map(key => ({ key, data: key })))
   const consumer = wal.consumer('uplink')
   const running = forwardToHttp(consumer, { onError: 'stop', concurrency: 1, ...options })
-  await Promise.all([running, consumer.waitForCaughtUp().then(() => consumer.drain())])
+  await Promise.all([running, consumer.waitForCaughtUp().then(() => consumer.stop())])
 }
 
 it('trusts a private CA, and shows each endpoint its own client certificate', async () => {

@@ -28,7 +28,7 @@ describe('a consumer on a follower whose cache is smaller than the backlog', () 
     const options = { concurrency: 8, onError: () => ({ retryAfterMs: 3_600_000 }) }
     const running = consumer.run(send, options)
     await eventually(() => sent === COMMITS)
-    await Promise.all([consumer.drain(), running])
+    await Promise.all([consumer.stop(), running])
     const afterOutage = downloaded()
     expect(afterOutage - atStart).toBeLessThan(2)
 

@@ -82,7 +82,7 @@ describe('walrus-wal/prometheus', () => {
         if (entries.some(({ data }) => data === 'bad')) throw new Error('rejected')
       }, policy)
       await consumer.waitForProcessed(wal.lastIndex)
-      await Promise.all([consumer.drain(), running])
+      await Promise.all([consumer.stop(), running])
       counts.push((await scrape(register)).get(series))
     }
     expect(counts).toEqual([0, 2, 4])

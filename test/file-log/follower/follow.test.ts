@@ -406,7 +406,7 @@ describe('a consumer of a follower', () => {
       for (const { index } of entries) seen.push(index)
     })
     await consumer.waitForProcessed(5)
-    await consumer.drain()
+    await consumer.stop()
     await running
     await first.close()
     expect(seen).toEqual([1, 2, 3, 4, 5])

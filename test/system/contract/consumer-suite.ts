@@ -25,7 +25,7 @@ export function consumerSuite(createFixture: FixtureFactory): void {
         deadLetter: async ({ bytes }) => void seen.push(String(bytes)),
       })
       await consumer.waitForCaughtUp()
-      await Promise.all([consumer.drain(), running])
+      await Promise.all([consumer.stop(), running])
       expect(seen).toEqual(['"two"', '3'])
     })
 
@@ -50,7 +50,7 @@ export function consumerSuite(createFixture: FixtureFactory): void {
       await consumer.waitForCaughtUp()
       await deadLetter.deleteKey('b', 'erased')
       await consumer.waitForProcessed((await wal.append('waiting', { key: 'a' })) + 1)
-      await Promise.all([consumer.drain(), running])
+      await Promise.all([consumer.stop(), running])
       expect([await lettersOf('a'), await lettersOf('b')]).toEqual([['old'], []])
     })
 
@@ -67,7 +67,7 @@ export function consumerSuite(createFixture: FixtureFactory): void {
       await consumer.run(async entries => {
         chunks.push(entries.map(({ index }) => index))
         if (entries.lastIndex === 1) for (const size of [1, 1, 2, 1, 1]) await wal.appendBatch(Array(size).fill(data))
-        if (entries.lastIndex === 7) void consumer.drain()
+        if (entries.lastIndex === 7) void consumer.stop()
       }, limits)
       expect(chunks.flat()).toEqual([1, 2, 3, 4, 5, 6, 7])
       expect(chunks.map(chunk => chunk.at(-1))).toEqual(expected)
@@ -92,7 +92,7 @@ export function consumerSuite(createFixture: FixtureFactory): void {
       await consumer.run(
         ({ lastIndex }) => {
           seen.push(lastIndex)
-          void consumer.drain()
+          void consumer.stop()
         },
         { concurrency: 2, retry: { minDelayMs: 600_000, maxDelayMs: 600_000 } },
       )

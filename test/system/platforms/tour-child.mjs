@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { followWal, json, openWal } from 'walrus-wal'
 
-const [role, directory, url] = process.argv.slice(2)
+const [role, directory] = process.argv.slice(2)
 const encoding = json()
 const print = number => fs.writeSync(1, `${number}\n`)
 
