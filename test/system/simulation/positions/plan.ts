@@ -42,7 +42,7 @@ export interface Actions {
   outage: { key?: string | undefined; forMs: number }
   /** Replaces the reader, and also its handle if `handle` is set. */
   read: { reader: ReaderPlan; handle?: HandlePlan | undefined }
-  stop: { by: 'drain' | 'abort' | 'close' }
+  stop: { by: 'stop' | 'abort' | 'close' }
   /** Deletes the consumer, and creates it with this `from`. Then `checkpoint()` stores that, or else a reader. */
   recreate: { target: Target; reader?: ReaderPlan | undefined }
   /** By default, the reader's handle seeks, and the step waits for that. */
@@ -50,7 +50,7 @@ export interface Actions {
   /** Seeks past an append that is not committed yet. */
   seekPastAppend: { isDiskFull?: true | undefined }
   /** A call that must be refused because the consumer has a reader. */
-  intrude: { by: 'run' | 'loop' | 'consume' | 'drain'; fraction: number }
+  intrude: { by: 'run' | 'loop' | 'consume' | 'stop'; fraction: number }
   /** Everything that is owed must arrive. */
   catchUp: object
   /** The checkpoint cannot be read for `unreadableMs` afterwards. */
@@ -122,14 +122,14 @@ function actionsOf(random: Random): { [Name in keyof Actions]: () => Actions[Nam
     write: () => ({ count: random.pick(1, 3, 8, 20) }),
     outage: () => ({ key: random.pick(...KEYS), forMs: random.pick(SECOND, 20 * SECOND) }),
     read: () => ({ reader: reader(), handle: random.maybe(0.6, handle()) }),
-    stop: () => ({ by: random.pick('drain', 'abort', 'close') }),
+    stop: () => ({ by: random.pick('stop', 'abort', 'close') }),
     recreate: () => ({ target: validTarget(), reader: random.maybe(0.5, reader()) }),
     seek: () => ({
       target: anyTarget(),
       how: random.maybe(0.6, 'unawaited', 'unawaited', 'in-handler', 'in-handler', 'second-handle', 'failed-write'),
     }),
     seekPastAppend: () => ({ isDiskFull: random.maybe(0.5, true) }),
-    intrude: () => ({ by: random.pick('run', 'loop', 'consume', 'drain'), fraction: fraction() }),
+    intrude: () => ({ by: random.pick('run', 'loop', 'consume', 'stop'), fraction: fraction() }),
     catchUp: () => ({}),
     restart: () => ({ by: random.pick('close', 'kill', 'crash'), unreadableMs: random.maybe(0.3, 5 * SECOND) }),
     maintain: () => ({ by: random.pick('trim', 'backup') }),
