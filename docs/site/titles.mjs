@@ -4,12 +4,9 @@ import { Converter, ReflectionKind } from 'typedoc'
 const SECTIONS = { guides: 'Guides', operations: 'Operations', reference: 'Reference', internals: 'Internals' }
 /** The guides to whole jobs, which get a section before the other guides. */
 const JOBS = [
-  'collector',
   'projections',
-  'stream-processing',
   'store-and-forward',
   'webhooks',
-  'following-files',
   'exactly-once-ingestion',
   'durable-in-memory-state',
   'event-sourced-service',
