@@ -1,4 +1,4 @@
-// A service like the README's: idempotent uploads, a view, a consumer and a feed. It sends its port to its parent, and
+// A service like examples/5-service.ts: idempotent uploads, a view, a consumer and a feed. It sends its port to its parent, and
 // answers a number of entries with its totals, once it has processed that many.
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
