@@ -14,7 +14,7 @@ const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
   --base COMMIT|DIR  compare with another commit or a built checkout; exit 1 on a regression
   --processes N      fresh processes per side of a --base comparison (default 5)
   --threshold N      slowdown in percent that counts as a regression (default 10)
-  --publish          run the named groups, or all published ones, and update bench/results and the tables
+  --publish          run the named rows or groups, or all published ones, and update bench/results and the tables
   --tables           only generate the tables again from bench/results
   --rounds N         measured rounds per contender (default 5)
   --scale N          multiply data sizes by N (default 1)
@@ -80,22 +80,20 @@ async function main() {
   if (results.length < selected.length) fail('Nothing was published because a workload failed.')
   if (results.some(({ name, skipped }) => name === 'logs-syncs' && skipped))
     fail('Nothing was published, because only strace can check that every log syncs.')
-  publish(ROOT, results, { directory, rounds, scale, wasBusy })
+  publish(ROOT, results, { workloads, directory, rounds, scale, wasBusy })
 }
 
 function selectWorkloads() {
-  if (options.publish) {
-    if (!names.every(name => PUBLISHED_GROUPS.includes(name)))
-      fail(`--publish replaces entire tables, so name only these groups: ${PUBLISHED_GROUPS.join(', ')}.`)
-    return workloads.filter(({ group }) => (names.length > 0 ? names : PUBLISHED_GROUPS).includes(group))
-  }
+  const offered = options.publish ? workloads.filter(({ group }) => PUBLISHED_GROUPS.includes(group)) : workloads
   const matches = (workload, name) => workload.name === name || workload.group === name
   for (const name of names) {
     if (!workloads.some(workload => matches(workload, name)))
       fail(`Unknown workload "${name}". Use --list to see them.`)
+    if (!offered.some(workload => matches(workload, name)))
+      fail(`No page shows "${name}". The published groups are ${PUBLISHED_GROUPS.join(', ')}.`)
   }
-  return workloads.filter(workload =>
-    names.length === 0 ? !workload.isOptIn : names.some(name => matches(workload, name)),
+  return offered.filter(workload =>
+    names.length === 0 ? options.publish || !workload.isOptIn : names.some(name => matches(workload, name)),
   )
 }
 

@@ -1,40 +1,56 @@
 import { expect, it } from 'vitest'
 import { fromRoot } from './helpers/project.js'
 
-const { examplesTable, readmeSection, resultTable } = await import(
+const { examplesTable, pageSection, readmeSection, resultTable } = await import(
   new URL('../bench/lib/report.mjs', import.meta.url).href
 )
 
 it.each([
   [
     'entries/s',
-    { SQLite: [1000, 2000], LMDB: [500, 1000], LevelDB: [4000, 8000] },
-    '1K–2K | LevelDB: 4K–8K, LMDB: 500–1K | 2× slower',
+    { SQLite: [1000, 1500], LMDB: [500, 750], LevelDB: [4000, 6000] },
+    '1K–1.5K | LevelDB: 4K–6K, LMDB: 500–750 | 2× slower',
   ],
   [
     'ms',
-    { SQLite: [1000, 2000], LMDB: [5000, 10_000], LevelDB: [4000, 8000] },
-    '1K–2K | LevelDB: 4K–8K, LMDB: 5K–10K | 2× slower',
+    { SQLite: [1000, 1500], LMDB: [5000, 7500], LevelDB: [4000, 6000] },
+    '1K–1.5K | LevelDB: 4K–6K, LMDB: 5K–7.5K | 2× slower',
   ],
-  ['ms', { SQLite: [8000, 16_000] }, '8K–16K | **4× faster**'],
-  ['ms', { SQLite: [2020, 4040] }, '2K–4K | the same'],
-  ['MiB', { SQLite: [1000, 2000] }, '1K–2K | 2× the size'],
-  ['µs CPU', { SQLite: [1400, 2800] }, '1.4K–2.8K | 1.4× the CPU'],
-  ['µs CPU', { SQLite: [8000, 16_000] }, '8K–16K | **0.25× the CPU**'],
-  ['syncs', { SQLite: [1000, 2000] }, '1K–2K | 2× as many'],
+  ['ms', { SQLite: [8000, 12_000] }, '8K–12K | **4× faster**'],
+  ['MiB', { SQLite: [1000, 1500] }, '1K–1.5K | 2× the size'],
+  ['µs CPU', { SQLite: [8000, 12_000] }, '8K–12K | **0.25× the CPU**'],
+  ['syncs', { SQLite: [1000, 1500] }, '1K–1.5K | 2× as many'],
+  // Ranges that overlap, as they are printed.
+  ['ms', { SQLite: [3040, 4500] }, '3K–4.5K | the same'],
+  ['ms', { SQLite: [1400, 2100] }, '1.4K–2.1K | the same'],
+  ['ms', { SQLite: [2900, 9000], LMDB: [3200, 3300] }, '2.9K–9K | LMDB: 3.2K–3.3K | the same'],
+  ['ms', { SQLite: [200, 2100], LMDB: [1000, 1500] }, '200–2.1K | LMDB: 1K–1.5K | 2× slower'],
 ])('prints the paired ratio to the best peer: %s, %j', (unit, peers, cells) => {
-  const table = resultTable([{ title: 'Row', unit, samples: { 'walrus-wal': [2000, 4000], ...peers } }])
-  expect(table.split('\n')[2]).toBe(`| Row (${unit}) | 2K–4K | ${cells} |`)
+  const table = resultTable([{ title: 'Row', unit, samples: { 'walrus-wal': [2000, 3000], ...peers } }])
+  expect(table.split('\n')[2]).toBe(`| Row (${unit}) | 2K–3K | ${cells} |`)
 })
 
 it("shows the best peer in the README, with the caveats of the table's own runs", () => {
-  const samples = { 'walrus-wal': [10, 20, 30], slow: [1, 2, 3], fast: [20, 40, 60] }
+  const samples = { 'walrus-wal': [19, 20, 21], slow: [1, 2, 3], fast: [38, 40, 42] }
   const [table, notes] = readmeSection([
     { node: '24.1.0', scale: 1, wasBusy: true, results: [{ name: 'logs-lone', unit: 'entries/s', samples }] },
     { node: '26.1.0', scale: 0.5, results: [{ name: 'other', unit: 'ms', samples }] },
   ])
   expect(table).toMatch(/one caller, which raft-wal blocks \(entries\/s\) \| 20 \| fast: 40 \| 2× slower \|$/)
   expect(notes).toMatch(/^Medians on Node.js 24,.*\n.*unreliable.*$/)
+})
+
+it('labels each table of a group with its own run', () => {
+  const run = (title: string, wasBusy: boolean) => ({
+    commit: `${title}-commit`,
+    peers: {},
+    scale: 1,
+    wasBusy,
+    results: [{ title, group: 'logs', unit: 'ms', samples: { 'walrus-wal': [1] } }],
+  })
+  const page = pageSection(fromRoot('.'), [run('new', false), run('old', true)], { logs: 'Logs' }).join('\n')
+  expect(page.match(/### Logs/g)).toHaveLength(1)
+  expect(page).toMatch(/\| new .*From run 1\.\n.*\| old .*From run 2\. [^\n]*unreliable.*1\. .*new-commit.*2\. .*old-commit/s)
 })
 
 it('prints the CPU time of an example beside its line counts, whether it wins or loses', () => {
