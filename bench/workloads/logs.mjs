@@ -138,6 +138,21 @@ function firstPass(ourJob, title) {
   ]
 }
 
+/** The same recovery with parsed records, as most programs need them. */
+async function setUpJsonPass(name, context) {
+  const limit = 1000 * context.scaled(250)
+  async function runOnce(job, directory) {
+    const log = await start(name, context, { directory, env: { AS_JSON: '1' } })
+    const { count, cpuMs } = await log.run(job, { limit })
+    await log.stop()
+    assert.equal(count, limit)
+    return cpuMs
+  }
+  const directory = await context.fixture(`json-${limit}`, directory => runOnce('batches', directory))
+  await runOnce('verify', directory)
+  return () => runOnce('json', directory)
+}
+
 export const logs = [
   {
     name: 'logs-syncs',
@@ -154,6 +169,13 @@ export const logs = [
   timed('bulk', 'Bulk import', { limit: 100_000 }),
   ...firstPass('pass', 'First pass of a new process over 100 MB, with `replay().chunks()`'),
   ...firstPass('loop', "The same pass with the README's `getSync()` loop"),
+  {
+    name: 'logs-first-json',
+    title: 'A first pass in chunks that parses each record as JSON',
+    unit: 'ms CPU',
+    warmUpMs: 0,
+    ...forEachLog(setUpJsonPass, ['walrus-wal', 'rocksdb-js']),
+  },
   timed('replay', 'Warm replay of 20 MB, which tidwall/wal serves from its heap with `NoCopy`', { open: startFilled }),
   timed('get', 'Warm random reads, also with `NoCopy`', {
     open: startFilled,

@@ -1,19 +1,22 @@
 // Usage: node main.mjs STORE DIRECTORY RECORDS_FILE ROOT
 // For each input line "JOB MS LIMIT", runs that job until the time or the number of records is reached, and prints
 // "RECORDS CPU_MS", where the CPU time starts before the log is opened. main.go does the same for the logs in Go.
+// If AS_JSON is set, reads parse each record.
 import { readFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { random, times } from '../data.mjs'
-import { libraries, logStores } from './stores.mjs'
+import { libraries, logStores, parse } from './stores.mjs'
 
 const CALLERS = 64
 const [name, directory, recordsFile, root] = process.argv.slice(2)
 const records = Array.from(readFileSync(recordsFile, 'utf8').split('\n'), line => Buffer.from(line))
 const recordAt = offset => records[offset % records.length]
+const isJson = Boolean(process.env.AS_JSON)
+const titles = isJson ? records.map(record => parse(record).Title) : []
 const library = await libraries[name](root)
 const cpuAtStart = process.cpuUsage()
-const log = await logStores[name](directory, library)
+const log = await logStores[name](directory, library, { isJson })
 
 const round = { count: 0, limit: 0, deadline: 0 }
 const isOver = () => round.count >= round.limit || performance.now() > round.deadline
@@ -55,6 +58,10 @@ function spotCheck(offset, data) {
     throw new Error(`${name}: record ${offset} is wrong`)
 }
 
+function checkTitle(offset, movie) {
+  if (movie.Title !== titles[offset % titles.length]) throw new Error(`${name}: record ${offset} is wrong`)
+}
+
 const jobs = {
   lone: () => appendFrom(1, log.append ?? writeOne),
   callers: () => appendFrom(CALLERS, log.append ?? writeOne),
@@ -63,12 +70,14 @@ const jobs = {
   bulk: () => (log.pipe ? log.pipe(batchesOf(1000)) : writeBatches(10_000)),
   async verify() {
     await log.replay(data => {
-      if (!recordAt(round.count++).equals(data)) throw new Error(`${name}: record ${round.count - 1} is wrong`)
+      const bytes = isJson ? Buffer.from(JSON.stringify(data)) : data
+      if (!recordAt(round.count++).equals(bytes)) throw new Error(`${name}: record ${round.count - 1} is wrong`)
     }, isOver)
     stored = round.count
     await log.prepareGets?.()
   },
   pass: () => log.replay(data => spotCheck(round.count++, data), isOver),
+  json: () => log.replay(movie => checkTitle(round.count++, movie)),
   loop() {
     for (; round.count < round.limit; round.count++) spotCheck(round.count, log.get(round.count))
   },

@@ -11,6 +11,8 @@ const READS_IN_FLIGHT = 256
 const fdatasync = promisify(fs.fdatasync)
 const descriptors = new Map()
 
+export const parse = bytes => JSON.parse(bytes.toString())
+
 function syncFile(path) {
   if (!descriptors.has(path)) descriptors.set(path, fs.openSync(path))
   return fdatasync(descriptors.get(path))
@@ -24,12 +26,13 @@ export const libraries = {
   'async-append-only-log': () => import('async-append-only-log'),
 }
 
+/** With `isJson`, write() still takes bytes, but replay() delivers parsed values. Only the first two logs support it. */
 export const logStores = {
-  async 'walrus-wal'(directory, { openWal }) {
-    const wal = await openWal(directory)
+  async 'walrus-wal'(directory, { openWal, json }, { isJson }) {
+    const wal = await openWal(directory, isJson ? { encoding: json() } : {})
     return {
       append: record => wal.append(record),
-      write: records => wal.appendBatch(records),
+      write: records => wal.appendBatch(isJson ? records.map(parse) : records),
       pipe: batches => pipeline(batches, wal.writable({ input: 'batch' })),
       async replay(visit) {
         for await (const chunk of wal.replay().chunks()) for (const { data } of chunk) visit(data)
@@ -39,7 +42,7 @@ export const logStores = {
     }
   },
 
-  async 'rocksdb-js'(directory, { RocksDatabase }) {
+  async 'rocksdb-js'(directory, { RocksDatabase }, { isJson }) {
     const db = RocksDatabase.open(directory, { disableWAL: true, transactionLogMaxSize: 2 ** 30 })
     const log = db.useLog('log')
     const path = join(log.path, '1.txnlog')
@@ -51,7 +54,7 @@ export const logStores = {
         return syncFile(path)
       },
       replay(visit) {
-        for (const { data } of log.query({ start: 0, readUncommitted: true })) visit(data)
+        for (const { data } of log.query({ start: 0, readUncommitted: true })) visit(isJson ? parse(data) : data)
       },
       close() {
         if (fs.existsSync(join(log.path, '2.txnlog')))
