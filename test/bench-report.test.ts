@@ -50,7 +50,9 @@ it('labels each table of a group with its own run', () => {
   })
   const page = pageSection(fromRoot('.'), [run('new', false), run('old', true)], { logs: 'Logs' }).join('\n')
   expect(page.match(/### Logs/g)).toHaveLength(1)
-  expect(page).toMatch(/\| new .*From run 1\.\n.*\| old .*From run 2\. [^\n]*unreliable.*1\. .*new-commit.*2\. .*old-commit/s)
+  expect(page).toMatch(
+    /\| new .*From run 1\.\n.*\| old .*From run 2\. [^\n]*unreliable.*1\. .*new-commit.*2\. .*old-commit/s,
+  )
 })
 
 it('prints the CPU time of an example beside its line counts, whether it wins or loses', () => {
@@ -59,7 +61,7 @@ it('prints the CPU time of an example beside its line counts, whether it wins or
     unit: 'CPU µs',
     samples: { 'walrus-wal': [ours], SQLite: [20] },
   })
-  const rows = examplesTable(fromRoot('.'), [result('nginx-steady', 60), result('nginx-pressure', 10)]).split('\n')
-  expect(rows[2]).toContain('nginx-sqlite.ts) | 3× the CPU | **0.5× the CPU** |')
-  expect(rows[4]).toContain('ledger-sqlite.ts)** | not measured | not measured |')
+  const rows = examplesTable(fromRoot('.'), [result('intake-steady', 60), result('intake-pressure', 10)]).split('\n')
+  expect(rows[2]).toContain('intake-sqlite.ts) | 3× the CPU | **0.5× the CPU** |')
+  expect(rows[3]).toContain('ledger-sqlite.ts)** | not measured | not measured |')
 })
