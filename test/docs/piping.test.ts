@@ -11,12 +11,12 @@ import { startProgram } from '../helpers/program.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { walError } from '../helpers/waiting.js'
 import { range } from '../system/contract/fixture.js'
-import { sample, writeProgram } from './programs.js'
+import { recipeCode, sample, writeProgram } from './programs.js'
 
 describe('piping one log into another', () => {
   const track = closeAfterEach()
   const code = /async function\* repeatDeletions.*(?=console\.log)/s.exec(
-    sample('guides/streams.md', 'repeatDeletions'),
+    recipeCode('pipe-logs'),
   )!
   const pipe: (source: Wal<string>, target: Wal<string>) => Promise<void> = new Function(
     'pipeline',

@@ -12,7 +12,6 @@ import { tempDirectory } from '../helpers/temp-directory.js'
 const INTENDED_WARNINGS: Record<string, RegExp> = {
   'docs/guides/consumers.md': /^(consumer handler failed|entry dead-lettered)/,
   'docs/guides/erasing-personal-data.md': /^entry dead-lettered/,
-  'docs/guides/store-and-forward.md': /^(consumer handler failed|entry dead-lettered)/,
   'docs/guides/testing.md': /^(no space left|disk space available)/,
   'docs/guides/webhooks.md': /^entry (skipped|dead-lettered)/,
 }
