@@ -40,6 +40,10 @@ for (const { id, sequence } of earlierMarks) {
 if (mark) {
   await pipeline([{ entries: [], producer: { id: mark, sequence: to } }], target.writable({ input: 'batch' }))
   for (const { id } of earlierMarks) await target.deleteProducer(id)
-  await pipeline(source.readable({ from: last + 1, to }), repeatDeletions, target.writable({ input: 'entry', producer }))
+  await pipeline(
+    source.readable({ from: last + 1, to }),
+    repeatDeletions,
+    target.writable({ input: 'entry', producer }),
+  )
 }
 console.log((await target.replay({ key: 'person-7' }).toArray()).length) // 0

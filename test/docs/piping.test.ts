@@ -15,9 +15,7 @@ import { recipeCode, sample, writeProgram } from './programs.js'
 
 describe('piping one log into another', () => {
   const track = closeAfterEach()
-  const code = /async function\* repeatDeletions.*(?=console\.log)/s.exec(
-    recipeCode('pipe-logs'),
-  )!
+  const code = /async function\* repeatDeletions.*(?=console\.log)/s.exec(recipeCode('pipe-logs'))!
   const pipe: (source: Wal<string>, target: Wal<string>) => Promise<void> = new Function(
     'pipeline',
     'isDeletion',
