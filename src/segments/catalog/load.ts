@@ -42,7 +42,7 @@ export async function assertIsLog(fs: FileSystem, directory: string): Promise<vo
   throw await noLog(fs, directory)
 }
 
-/** Names the logs one level down. */
+/** Names the logs one level down, because a service's data directory is easily taken for its log. */
 export async function noLog(fs: FileSystem, directory: string): Promise<WalError> {
   const inside = await logsInside(fs, directory)
   const advice =
