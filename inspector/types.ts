@@ -1,7 +1,7 @@
 import type { RecoveryReport, WalStats, WriterInfo } from '../src/core/types/reports.js'
+import type { consumerView } from '../src/extensions/admin/consumer-view.js'
 import type { Forecast } from '../src/extensions/inspector/forecast.js'
 import type { Sample } from '../src/extensions/inspector/sampler.js'
-import type { consumerView } from '../src/extensions/inspector/source.js'
 import type { SegmentView } from '../src/extensions/inspector/state.js'
 import type { VerificationState } from '../src/extensions/inspector/verification.js'
 
