@@ -14,9 +14,6 @@ const BOUNDED_ENTRIES = 200_000
 
 export const importBuild = (root, entry = 'index') => import(pathToFileURL(join(root, `dist/${entry}.js`)))
 
-/** The builds that a run is compared with may have the store in their main entry point. */
-export const importStateStore = root => importBuild(root, 'state-store').catch(() => importBuild(root))
-
 /** Opens a database for one connection, as described in https://www.sqlite.org/wal.html#noshm and mmap.html. */
 export async function openSqlite(directory, synchronous = 'FULL', lockingMode = 'EXCLUSIVE') {
   const { default: Database } = await import('better-sqlite3')

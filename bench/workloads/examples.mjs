@@ -1,5 +1,5 @@
-// The README's two lead programs and their twins on SQLite, run unchanged as whole processes. The figure is the CPU time
-// of that process for each line or request. Every result is compared with the totals of what was sent.
+// The HTTP intake of examples/comparison and its twin on SQLite, run unchanged as whole processes. The figure is the CPU
+// time of that process for each request. Every result is compared with the totals of what was sent.
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
@@ -8,14 +8,11 @@ import * as fs from 'node:fs'
 import { connect } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { random, START_TIME, times } from '../lib/data.mjs'
+import { random, times } from '../lib/data.mjs'
 import { freePort } from '../lib/free-port.mjs'
 
 const STEADY_PER_SECOND = 1000
 const CLIENTS = 50
-const SITES = ['shop', 'blog.example.com', 'api', 'static']
-const USER_AGENT =
-  'Mozilla/5.0 (Windows NT 10.0; Win64; x64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/141.0.0.0 Safari/537.36'
 
 const sum = numbers => numbers.reduce((total, number) => total + number, 0)
 
@@ -31,7 +28,6 @@ function startExample({ root, directory }, name, argument) {
   const threads = `/proc/${child.pid}/task`
   const nanosecondsOf = thread => Number.parseInt(fs.readFileSync(`${threads}/${thread}/schedstat`, 'utf8'), 10)
   return {
-    cwd,
     cpuMicroseconds: () => sum(fs.readdirSync(threads).map(nanosecondsOf)) / 1000,
     async stop() {
       process.off('exit', kill)
@@ -50,90 +46,6 @@ async function sendSteadily(send, shouldContinue) {
     for (; sent < due && shouldContinue(); sent++) send()
   }
 }
-
-// ---- The collector
-
-class AccessLogs {
-  lines = 0
-  #hits = {}
-
-  constructor(directory) {
-    this.folder = join(directory, 'sites')
-    fs.mkdirSync(this.folder)
-    for (const site of SITES) times(14, age => this.write(site, 20, `.${age + 1}`))
-  }
-
-  write(site, count, suffix = '') {
-    const text = times(count, () => this.#nextLine(site)).join('')
-    fs.appendFileSync(join(this.folder, `${site}.access.log${suffix}`), text)
-  }
-
-  #nextLine(site) {
-    const status = [301, 304, 404, 500][random(20) - 1] ?? 200
-    const hit = `${site} ${status}`
-    this.#hits[hit] = (this.#hits[hit] ?? 0) + 1
-    const time = new Date(START_TIME + this.lines++).toISOString()
-    return `203.0.113.${random(255)} - - [${time}] "GET /products/${random(100_000)} HTTP/1.1" ${status} ${random(50_000)} "https://example.com/" "${USER_AGENT}"\n`
-  }
-
-  async untilCountedBy({ cwd }) {
-    const path = join(cwd, 'data/nginx/view.db')
-    while (!fs.existsSync(`${path}-shm`)) await sleep(20)
-    const { DatabaseSync } = await import('node:sqlite')
-    const database = new DatabaseSync(path, { readOnly: true, timeout: 10_000 })
-    const query = sql => database.prepare(sql).all()
-    while (query("SELECT 1 FROM sqlite_schema WHERE name = 'hits'").length === 0) await sleep(20)
-
-    const deadline = performance.now() + 120_000
-    while (query('SELECT total(count) AS lines FROM hits')[0].lines < this.lines && performance.now() < deadline)
-      await sleep(20)
-    const hits = query('SELECT * FROM hits').map(({ site, status, count }) => [`${site} ${status}`, count])
-    database.close()
-    assert.deepEqual(Object.fromEntries(hits), this.#hits)
-  }
-}
-
-/** The lines keep coming between the rounds, because followFiles() treats a busy folder differently from a quiet one. */
-async function collectSteadily(context, name) {
-  const logs = new AccessLogs(context.directory)
-  for (const site of SITES) logs.write(site, context.scaled(5000))
-  const example = startExample(context, name, logs.folder)
-  await logs.untilCountedBy(example)
-
-  let isWriting = true
-  const writing = sendSteadily(
-    () => logs.write(SITES[logs.lines % SITES.length], 1),
-    () => isWriting,
-  )
-  context.after(async () => {
-    isWriting = false
-    await writing
-    await logs.untilCountedBy(example)
-    await example.stop()
-  })
-  await sleep(context.scaled(15_000)) // V8 takes this long to optimize code that runs so rarely.
-
-  return async () => {
-    const [cpuBefore, linesBefore] = [example.cpuMicroseconds(), logs.lines]
-    await sleep(3000) // A multiple of the twin's polling interval.
-    return (example.cpuMicroseconds() - cpuBefore) / (logs.lines - linesBefore)
-  }
-}
-
-async function collectBacklog(context, name) {
-  const logs = new AccessLogs(context.directory)
-  for (const site of SITES) logs.write(site, context.scaled(500_000 / SITES.length))
-
-  return async () => {
-    const example = startExample(context, name, logs.folder)
-    await logs.untilCountedBy(example)
-    const cpu = example.cpuMicroseconds()
-    await example.stop()
-    return cpu / logs.lines
-  }
-}
-
-// ---- The intake
 
 /** Uses raw sockets, because an HTTP client would cost more than the server, and could not put it under pressure. */
 class OrderClients {
@@ -225,8 +137,6 @@ const workload = (program, load, setUp, title) => ({
 })
 
 export const examples = [
-  workload('nginx', 'steady', collectSteadily, 'The nginx collector: a line, at 1,000 a second'),
-  workload('nginx', 'pressure', collectBacklog, 'The nginx collector: a line of a backlog'),
   workload('intake', 'steady', intake(orderSteadily, 2500), 'The HTTP intake: a request, at 1,000 a second'),
   workload('intake', 'pressure', intake(orderWithoutPause, 7500), 'The HTTP intake: a request, from 50 clients'),
 ]

@@ -17,7 +17,6 @@ import { producers } from './producers.mjs'
 import { reasons } from './reasons.mjs'
 import { service } from './service.mjs'
 import { stalls } from './stalls.mjs'
-import { state } from './state.mjs'
 import { sustained } from './sustained.mjs'
 
 /**
@@ -56,7 +55,6 @@ export const workloads = Object.entries({
   keys,
   commands,
   sustained,
-  state,
   consumers,
   service,
   cluster,

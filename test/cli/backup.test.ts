@@ -1,5 +1,7 @@
 import { cpSync, existsSync } from 'node:fs'
 import { expect, it } from 'vitest'
+import { backupWal, verifyWal } from '../../src/extensions/admin/index.js'
+import { openWal } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { indexes, useWorkingDirectory, walrus } from './in-process.js'
 
@@ -17,6 +19,18 @@ it.each([{}, { lock }])('backs up and restores a log without disturbing its writ
     [1, 2, 3],
     [1, 2],
   ])
+})
+
+it('names the logs one level down if it gets the folder that has them', async () => {
+  for (const name of ['orders', 'dead', 'unfinished.tmp']) await (await openWal(`data/${name}`)).close()
+
+  const message = expect.stringContaining('These subdirectories hold logs: dead, orders. ')
+  for (const command of ['verify data', 'restore data restored'])
+    expect(await walrus(command)).toMatchObject({ status: 1, err: message })
+  await expect(verifyWal('data')).rejects.toMatchObject({ code: 'WAL_NOT_FOUND', message })
+  await expect(backupWal('data', 'restored')).rejects.toMatchObject({ code: 'WAL_NOT_FOUND', message })
+  expect(existsSync('restored')).toBe(false)
+  expect((await walrus('verify missing')).err).not.toContain('subdirectories')
 })
 
 it.each(['append log', 'trim log --before 1', 'repair log --yes', 'copy log copy', 'consumers reset log view'])(
