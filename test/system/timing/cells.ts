@@ -1,7 +1,7 @@
 import { IS_SOAK } from '../../helpers/tier.js'
 import { range } from '../contract/fixture.js'
 
-/** `quick` is `npm test`. */
+/** `quick` is a small sample, which `npm run test:changed` runs too. */
 export type Tier = 'quick' | 'long'
 
 /** WALRUS_SOAK multiplies the long tier's samples by this, which exhausts all but the largest tables. */
