@@ -4,7 +4,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
   {
     name: 'a replaced lock file is accepted',
     file: 'src/file-system/lock/kernel-lock.ts',
-    from: 'if (isAtPath(path, locked.fd)) return',
+    from: 'if (isAtPath(path, fd)) return',
     to: 'if (true) return',
     suites: [
       'test/file-system/lock.integration.test.ts',
