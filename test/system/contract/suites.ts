@@ -23,6 +23,7 @@ import type { FixtureFactory, SimulatedFixtureFactory } from './fixture.js'
 import { followSuite } from './follow-suite.js'
 import { headersSuite } from './headers-suite.js'
 import { ingestionSuite } from './ingestion-suite.js'
+import { keepHeldSuite } from './keep-held-suite.js'
 import { keyCursorSuite } from './key-cursor-suite.js'
 import { conflictFaultSuite, keysSuite, producersSuite } from './keys-suite.js'
 import { underOneKey } from './one-key.js'
@@ -69,6 +70,7 @@ export function faultSuites(createFixture: SimulatedFixtureFactory): void {
   backpressureSuite(createFixture)
   eventSuite(createFixture)
   truncateSuite(createFixture)
+  keepHeldSuite(createFixture)
   busyWriterSuite(createFixture)
   conflictFaultSuite(createFixture)
   keyCursorSuite(createFixture)

@@ -1,0 +1,65 @@
+// What all backends share is in test/system/contract/keep-held-suite.ts.
+import { jetstream } from '@nats-io/jetstream'
+import { describe, expect, it } from 'vitest'
+import { rejection } from '../../helpers/waiting.js'
+import { fill } from '../../system/contract/fixture.js'
+import { consumerAt, KEEP_HELD } from '../../system/contract/keep-held-suite.js'
+import { intercept } from './connections.js'
+import { openFollower, openWriter, uniqueName } from './helpers.js'
+import { oneServer } from './one-server.js'
+
+describe('truncateBefore() with keepHeld', () => {
+  const nats = oneServer()
+
+  it('keeps the entries of a consumer in another process', async () => {
+    const name = uniqueName()
+    const wal = await openWriter(nats.nc, name)
+    await fill(wal, 10)
+    const consumer = (await openFollower(nats.nc, name)).consumer('remote')
+    for (const index of [3, 8]) {
+      await consumer.seek(index)
+      await consumer.checkpoint()
+      await wal.truncateBefore(11, KEEP_HELD)
+      expect(wal.firstIndex).toBe(index)
+    }
+  })
+
+  it('keeps every entry for a listed consumer that has no checkpoint, as firstLiveIndex() does', async () => {
+    const wal = await openWriter(nats.nc, uniqueName(), { retention: { maxAgeMs: 1e9, holdForConsumers: ['mirror'] } })
+    await wal.append('deleted', { key: 'k' })
+    await wal.deleteKey('k', 'deletion')
+    await wal.truncateBefore(3, KEEP_HELD)
+    expect([wal.firstIndex, await wal.firstLiveIndex()]).toEqual([1, 1])
+    await consumerAt(wal, 1)
+    await wal.truncateBefore(3, KEEP_HELD)
+    expect(wal.firstIndex).toBe(2)
+  })
+
+  it('deletes nothing while a checkpoint is invalid', async () => {
+    const name = uniqueName()
+    const wal = await openWriter(nats.nc, name)
+    await fill(wal, 10)
+    await consumerAt(wal, 8)
+    await jetstream(nats.nc).publish(`$KV.WALC_${name}.other`, 'not JSON')
+    await wal.truncateBefore(11, KEEP_HELD)
+    expect(wal.firstIndex).toBe(1)
+  })
+
+  it('rejects and leaves the log open while the checkpoints cannot be read', async () => {
+    let isDown = false
+    const connection = intercept(nats.nc, (subject, send) =>
+      isDown && subject.includes('KV_WALC_') ? Promise.reject(new Error('no answer')) : send(),
+    )
+    const wal = await openWriter(connection, uniqueName())
+    await fill(wal, 10)
+    await consumerAt(wal, 4)
+    isDown = true
+    expect(await rejection(wal.truncateBefore(11, KEEP_HELD))).toMatchObject({
+      code: expect.stringMatching(/^WAL_(IO|TIMEOUT)$/),
+    })
+    expect([wal.firstIndex, await wal.append('goes on')]).toEqual([1, 11])
+    isDown = false
+    await wal.truncateBefore(11, KEEP_HELD)
+    expect(wal.firstIndex).toBe(5)
+  })
+})
