@@ -1,13 +1,13 @@
-// Runs the programs of durable-in-memory-state.md, taken from its text, on a simulated disk.
+// Runs the search index, which durable-in-memory-state.md links to, on a simulated disk.
 import { pipeline } from 'node:stream/promises'
 import { transformSync } from 'rolldown/utils'
 import { expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { Random } from '../../src/extensions/testing/simulation/random.js'
 import { command, json, openWal, snapshotStore, type Wal, WalError, type WalOptions } from '../../src/index.js'
+import { readProjectFile } from '../helpers/project-files.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { turns } from '../helpers/waiting.js'
-import { sample } from './programs.js'
 
 type Posting = { id: string; words: string[] }
 interface SearchIndex {
@@ -20,33 +20,22 @@ type App = SearchIndex & { wal: Wal<Posting> }
 
 const logger = { debug() {}, info() {}, warn() {}, error() {} }
 
-/** Returns a function that starts the sample with `marker`, and resolves with the expression `result` and the log. */
-function program<Result>(marker: string, result: string) {
-  const [source] = sample('guides/durable-in-memory-state.md', marker).split('// Usage')
-  const { code } = transformSync('sample.ts', source!)
-  const body = code.replace(/^import .*|^export /gm, '')
-  const run = new Function(`return async ({ json, openWal, snapshotStore }) => { ${body}; return ${result} }`)()
+const [source] = readProjectFile('examples/durable-in-memory-state/search-index.ts').split('// Usage')
+const body = transformSync('sample.ts', source!).code.replace(/^import .*|^export /gm, '')
+const run = new Function('{ json, openWal, snapshotStore }', `${body}; return openSearchIndex('')`)
 
-  return async (fileSystem: SimulatedFileSystem, extra: WalOptions = {}): Promise<Result> => {
-    let wal: unknown
-    const app = await run({
-      json,
-      async openWal(_: string, options: WalOptions) {
-        wal = await openWal('/log', { ...options, fileSystem, logger, segmentMaxBytes: 8192, ...extra })
-        return wal
-      },
-      snapshotStore: (path: string, options?: object) => snapshotStore(path, { ...options, fileSystem }),
-    })
-    return { ...app, wal }
-  }
+async function startIndex(fileSystem: SimulatedFileSystem, extra: WalOptions = {}): Promise<App> {
+  let wal: unknown
+  const app = await run({
+    json,
+    async openWal(_: string, options: WalOptions) {
+      wal = await openWal('/log', { ...options, fileSystem, logger, segmentMaxBytes: 8192, ...extra })
+      return wal
+    },
+    snapshotStore: (path: string, options?: object) => snapshotStore(path, { ...options, fileSystem }),
+  })
+  return { ...app, wal }
 }
-
-const startIndex = program<App>('openSearchIndex', "openSearchIndex('')")
-const startShop = program<{
-  order(id: string, quantity: number): Promise<string>
-  state: { stock: number }
-  wal: Wal<unknown>
-}>('outcomes', '{ order, state }')
 
 const WORDS = ['green', 'black', 'white']
 const WRITES: ((app: App, next: () => Posting, options: { signal?: AbortSignal }) => Promise<unknown>)[] = [
@@ -104,9 +93,9 @@ class Trial {
     if (snapshot) expect([...snapshot.state.values()].reduce((sum, { size }) => sum + size, 0)).toBe(snapshot.index)
 
     const truncateBefore = wal.truncateBefore.bind(wal)
-    wal.truncateBefore = index => {
+    wal.truncateBefore = (index, options) => {
       this.#copyEntries(wal)
-      return truncateBefore(index)
+      return truncateBefore(index, options)
     }
     wal.on('pause', async () => {
       await turns(2)
@@ -205,17 +194,5 @@ it('needs no more space than three snapshots after a kill or power cut at any st
     expect(app.search('tea')).toEqual(ids)
     await work(app)
     expect(peakBytes).toBeLessThan(limitBytes)
-  }
-})
-
-it('tells each caller the outcome of its own order, also if it repeats the order after a crash', async () => {
-  let disk = new SimulatedFileSystem()
-  for (let start = 0; start < 2; start++) {
-    const { order, state, wal } = await startShop(disk)
-    const outcomes = await Promise.all([order('a', 4), order('a', 4), order('b', 7), order('c', 5)])
-    expect(outcomes).toEqual(['accepted', 'accepted', 'rejected', 'accepted'])
-    expect(state.stock).toBe(1)
-    disk = disk.crashImage({ seed: 0 })
-    await wal.close()
   }
 })

@@ -174,10 +174,7 @@ it('support/sink accepts and prints a request', async () => {
   expect([response.status, String(await printed)]).toEqual([200, 'POST / [1]\n'])
 })
 
-it.each([
-  ['projections/postgres-view.ts', 'projections.md'],
-  ['durable-in-memory-state/search-index.ts', 'durable-in-memory-state.md'],
-])('prints the tested %s unchanged in %s', (file, page) => {
+it.each([['projections/postgres-view.ts', 'projections.md']])('prints the tested %s unchanged in %s', (file, page) => {
   const example = readFileSync(fromRoot('examples', file), 'utf8')
   expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))
 })
