@@ -1,12 +1,12 @@
 /* Separate from unstorable.ts, so that a bundle with only lines() does not include the codec. */
-import { isRefusedPromise } from '../core/callbacks.js'
+import { isRefusedResult } from '../core/callbacks.js'
 import { messageOf, WalError } from '../core/errors.js'
 
 export const RECORD_ERRORS: readonly unknown[] = ['WAL_INVALID_ENTRY', 'WAL_ENTRY_TOO_LARGE', 'WAL_BATCH_TOO_LARGE']
 
 /** Returns the error for `onInvalid` if the record itself is at fault. Rethrows any other error. */
 export function recordError(thrown: unknown): WalError {
-  if (isRefusedPromise(thrown)) throw thrown
+  if (isRefusedResult(thrown)) throw thrown
   const code = (thrown as { code?: unknown } | undefined)?.code
   if (RECORD_ERRORS.includes(code)) return thrown as WalError
 
