@@ -1,0 +1,26 @@
+import { execFile } from 'node:child_process'
+import { existsSync } from 'node:fs'
+import { promisify } from 'node:util'
+import { expect, test } from 'vitest'
+import { assertBuildIsFresh, fromRoot } from '../../helpers/project.js'
+
+const IS_INSTALLED = existsSync(fromRoot('build/tools/hosts'))
+
+test.for(['zone.js', 'Bluebird', 'frozen prototypes'])(
+  'the tour passes in a process with %s',
+  { timeout: 600_000 },
+  async (host, { skip }) => {
+    skip(host !== 'frozen prototypes' && !IS_INSTALLED && !process.env['CI'], 'run scripts/install-test-tools.sh')
+    assertBuildIsFresh()
+
+    // The child processes of the tour inherit these.
+    const NODE_OPTIONS = `--require ${JSON.stringify(fromRoot('test/system/platforms/host.cjs'))}`
+    const env = { ...process.env, NODE_OPTIONS, WALRUS_HOST: host }
+    const tour = promisify(execFile)(process.execPath, [fromRoot('test/system/platforms/tour.mjs')], { env })
+    const { stdout, stderr } = await tour.catch(error => error)
+
+    expect(stdout).toMatch(/ passed, 0 failed\n$/)
+    // These libraries print an unhandled rejection instead of ending the process.
+    expect(stderr).not.toMatch(/unhandled/i)
+  },
+)
