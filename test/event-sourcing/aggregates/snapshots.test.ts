@@ -101,7 +101,7 @@ describe('a load', () => {
     aggregates(wal, first)
 
     for (const change of [{ evolve: adding(10) }, { initial: startingAt(5) }]) {
-      expect(() => aggregates(wal, { ...first, ...change })).toThrow(/already uses the snapshots name 's'/)
+      expect(() => aggregates(wal, { ...first, ...change })).toThrow(/already uses the snapshots name 's'.* globalThis/)
     }
     aggregates(wal, { ...first, initial: startingAt(0) })
     aggregates(wal, { ...first, evolve: adding(10), snapshots: 'tens' })

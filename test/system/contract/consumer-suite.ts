@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { json } from '../../../src/index.js'
+import { health, json } from '../../../src/index.js'
 import { walError } from '../../helpers/waiting.js'
 import { type FixtureFactory, fill } from './fixture.js'
 
@@ -27,6 +27,23 @@ export function consumerSuite(createFixture: FixtureFactory): void {
       await consumer.waitForCaughtUp()
       await Promise.all([consumer.stop(), running])
       expect(seen).toEqual(['"two"', '3'])
+    })
+
+    test('stop at a handler that returns unfinished work, and deliver its entries after a restart', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.openAs(json<number>())
+      await wal.appendBatch([1, 2])
+      const refused = wal.consumer('sink').run(async entries => entries.map(async () => {}), { onError: 'skip' })
+      await expect(refused).rejects.toThrow(TypeError)
+      expect(health(wal).reasons).toEqual([expect.stringContaining('an array with a promise')])
+      await wal.close()
+
+      const consumer = (await fixture.openAs(json<number>())).consumer('sink')
+      const seen: number[] = []
+      const running = consumer.run(entries => seen.push(...entries.map(({ data }) => data)))
+      await consumer.waitForCaughtUp()
+      await Promise.all([consumer.stop(), running])
+      expect(seen).toEqual([1, 2])
     })
 
     test('store no dead letter of a deleted entry, and leave the stored letters to the application', async () => {

@@ -57,6 +57,26 @@ describe('the installed package', () => {
     expect(run(program)).toEqual({ status: 0, output: 'true true' })
   })
 
+  it('applies no error policy to a result that the other build has refused', () => {
+    const program = `
+      import { createServer } from 'node:http'
+      import { createRequire } from 'node:module'
+      import { dirname, join } from 'node:path'
+      import { json, openWal } from 'walrus-wal'
+      const require = createRequire(process.cwd() + '/x.js')
+      const { forwardToHttp } = require(join(dirname(require.resolve('walrus-wal/package.json')), 'dist', 'http.cjs'))
+      const server = createServer((_, response) => response.end())
+      await new Promise(resolve => server.listen(0, '127.0.0.1', resolve))
+      const wal = await openWal('refused', { encoding: json(), logger: { debug() {}, info() {}, warn() {}, error() {} } })
+      await wal.append('a')
+      const consumer = wal.consumer('c')
+      const options = { url: 'http://127.0.0.1:' + server.address().port, onError: 'skip', check: () => () => {} }
+      await Promise.race([forwardToHttp(consumer, options), consumer.waitForCaughtUp()]).catch(error => console.log(error.name))
+      process.exit()
+    `
+    expect(run(program)).toEqual({ status: 0, output: 'TypeError' })
+  })
+
   it.each(['walrus-wal', 'walrus-wal/shared', 'walrus-wal/testing'])('does not need rxjs: %s', specifier => {
     expect(run(`await import('${specifier}')\n${printWhetherRxjsIsLoaded}`)).toEqual({ status: 0, output: 'no rxjs' })
   })
