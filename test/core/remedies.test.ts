@@ -1,6 +1,10 @@
 import { expect, it } from 'vitest'
+import { internalsOf } from '../../src/core/internals.js'
 import { backupWal } from '../../src/extensions/admin/index.js'
 import { forwardToHttp } from '../../src/extensions/http/index.js'
+import { inspectorFor } from '../../src/extensions/inspector/index.js'
+import { directoryStore, shipWal } from '../../src/extensions/ship/index.js'
+import { exportToPrometheus } from '../../src/extensions/telemetry/prometheus.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { bytes, followWal, json, openWal, type Wal } from '../../src/index.js'
 import { sharedFixture } from '../extensions/shared/helpers.js'
@@ -30,6 +34,16 @@ it('names a wrong argument by its public type', async () => {
 
   for (const [type, value] of Object.entries(values))
     await expect(openWal(value as never)).rejects.toThrow(`an instance of ${type}.`)
+})
+
+it.each<[string, (wal: Wal<string>) => unknown]>([
+  ['shipWal()', wal => shipWal(wal, directoryStore('archive'))],
+  ['inspectorFor()', wal => inspectorFor(wal)],
+  ['exportToPrometheus()', wal => exportToPrometheus(wal, {} as never)],
+])('names the version if %s gets a log whose internals have another layout', async (_, call) => {
+  const wal = await openLog()
+  const foreign = { tail: wal.tail, stats: wal.stats, [Symbol.for('walrus-wal.internals')]: internalsOf(wal) }
+  await expect(async () => call(foreign as never)).rejects.toThrow('from this version of walrus-wal')
 })
 
 it('names segmentMaxBytes for a size in the rotation option', async () => {
