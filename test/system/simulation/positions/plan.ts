@@ -43,8 +43,11 @@ export interface Actions {
   /** Replaces the reader, and also its handle if `handle` is set. */
   read: { reader: ReaderPlan; handle?: HandlePlan | undefined }
   stop: { by: 'stop' | 'abort' | 'close' }
-  /** Deletes the consumer, and creates it with this `from`. Then `checkpoint()` stores that, or else a reader. */
-  recreate: { target: Target; reader?: ReaderPlan | undefined }
+  /**
+   * Deletes the consumer, and creates it with this `from`. Then `checkpoint()` stores that, or else a reader. With
+   * `endsBy`, the process ends as soon as `consumer()` alone must have stored it.
+   */
+  recreate: { target: Target; reader?: ReaderPlan | undefined; endsBy?: Actions['restart']['by'] | undefined }
   /** By default, the reader's handle seeks, and the step waits for that. */
   seek: { target: Target; how?: 'unawaited' | 'in-handler' | 'second-handle' | 'failed-write' | undefined }
   /** Seeks past an append that is not committed yet. */
@@ -123,7 +126,11 @@ function actionsOf(random: Random): { [Name in keyof Actions]: () => Actions[Nam
     outage: () => ({ key: random.pick(...KEYS), forMs: random.pick(SECOND, 20 * SECOND) }),
     read: () => ({ reader: reader(), handle: random.maybe(0.6, handle()) }),
     stop: () => ({ by: random.pick('stop', 'abort', 'close') }),
-    recreate: () => ({ target: validTarget(), reader: random.maybe(0.5, reader()) }),
+    recreate: () => ({
+      target: validTarget(),
+      reader: random.maybe(0.5, reader()),
+      endsBy: random.maybe(0.5, 'close', 'kill', 'crash'),
+    }),
     seek: () => ({
       target: anyTarget(),
       how: random.maybe(0.6, 'unawaited', 'unawaited', 'in-handler', 'in-handler', 'second-handle', 'failed-write'),

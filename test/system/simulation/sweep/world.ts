@@ -1,4 +1,5 @@
 import { isDeepStrictEqual } from 'node:util'
+import { readCheckpoint } from '../../../../src/consumers/checkpoints/checkpoint-file.js'
 import { SimulatedFileSystem } from '../../../../src/extensions/testing/simulated.js'
 import type { SimulatedOperation } from '../../../../src/extensions/testing/simulation/operation.js'
 import type { Wal } from '../../../../src/index.js'
@@ -6,6 +7,9 @@ import { FAULTS, InjectedFault } from '../../crash/faults.js'
 import { type Run, withoutValues } from '../run.js'
 import { after, clock, SECOND, sleep } from '../time.js'
 import type { Plan } from './plan.js'
+
+/** The consumer that is added while the service runs. */
+export const NEWCOMER = 'newcomer'
 
 /** Longer than the delay of a retry, so that retries fail too. */
 const OUTAGE_MS = 3 * SECOND
@@ -35,7 +39,8 @@ export class World {
   constructor(plan: Plan, run: Run) {
     this.plan = plan
     this.run = run
-    this.fs.slow = () => sleep(0.1)
+    // An upload would otherwise take longer than the new consumer's write, whether it waits for that or not.
+    this.fs.slow = ({ path }) => sleep(path.includes(NEWCOMER) ? 10 : 0.1)
     // Unlike onOperation, a filter also sees reads.
     this.fs.failNth(Infinity, { filter: call => this.calls.push(call) > 0 })
     this.#fault = plan.fault && this.#inject(plan.fault)
@@ -57,6 +62,17 @@ export class World {
     }
     injected.arm(this.fs)
     return injected
+  }
+
+  /** Whether a call may have failed since that time. */
+  hasFaultSince(time: number): boolean {
+    return this.faultAt !== undefined && this.faultAt + OUTAGE_MS >= time
+  }
+
+  /** After a power loss now, the new consumer must exist, and receive every entry after `index`. */
+  judgeStart(index: number): void {
+    const found = readCheckpoint(this.fs.crashImage({ seed: 0 }), `/log/consumers/${NEWCOMER}`)
+    if (found.kind !== 'ok' || found.position.index > index) this.run.alarm(`safety:${NEWCOMER}:start`, found.kind)
   }
 
   losePower(): void {
