@@ -1,8 +1,8 @@
-// Random readers of a shared log beside appends, retention and truncateBefore(). The programs of ../fuzz need a whole Wal.
+// Random readers of a shared log beside appends, retention and truncations. The programs of ../fuzz need a whole Wal.
 // A seed fixes the calls, but their timing depends on real I/O. Repeat a seed to see a failure again.
 import { expect, onTestFinished, test } from 'vitest'
 import { internalsOf } from '../../../src/core/internals.js'
-import type { ReadableWal, Wal } from '../../../src/index.js'
+import { followWal, json, type ReadableWal, type Wal } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { eventually, sharedFixture } from '../../extensions/shared/helpers.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
@@ -107,6 +107,84 @@ test.runIf(CAN_SHARE).each(SEEDS)('each reader delivers every entry from its sta
     }
   }
   await append(KEYS)
+
+  await eventually(() =>
+    expect(readings.filter(reading => reading.isBehind && !reading.fault()).map(String)).toEqual([]),
+  )
+  expect(readings.flatMap(reading => reading.fault() ?? [])).toEqual([])
+  expect(readings.flatMap(({ error }) => error ?? []).filter(({ code }) => code !== 'WAL_TRUNCATED')).toEqual([])
+})
+
+test.runIf(CAN_SHARE).each(SEEDS)('no read with an end delivers a reused index (seed %d)', async seed => {
+  const random = new Random(seed)
+  const { directory, share } = sharedFixture()
+  const options = { rotation: { maxEntries: random.pick(3, 100) } }
+  const owning = deferred<Wal<unknown>>()
+  const owner = await share({ ...options, onOwner: wal => owning.resolve(wal) })
+  const owned = await owning.promise
+  const client = await share(options)
+  await using follower = await followWal(directory, { encoding: json() })
+
+  let entries: Appended[] = []
+  /** The index of each entry that was ever appended, by its serial, which is also its payload. */
+  const indexes: number[] = []
+  const cuts: number[] = []
+  const readings: Reading<unknown>[] = []
+  onTestFinished(async () => {
+    for (const reading of readings) reading.stop()
+    await Promise.all(readings.map(({ ended }) => ended))
+  })
+
+  async function appendBatch(): Promise<void> {
+    const batch = Array.from({ length: 1 + random.below(12) }, () => {
+      const [serial, index, key] = [indexes.length, entries.length + 1, random.pick(undefined, 'a', 'ab', 'b')]
+      const timestamp = timestampOf(index)
+      indexes.push(index)
+      entries.push({ serial, index, key, timestamp, mayBeErased: false, mayBeHidden: false })
+      return { data: serial, key, timestamp }
+    })
+    await owner.appendEntries(batch)
+  }
+
+  function startReader(log: ReadableWal<unknown>, replaced: Promise<void>): void {
+    const cutsBefore = cuts.length
+    const history: History<unknown> = {
+      nextSerial: indexes.length,
+      entries: () => entries,
+      serialOf: ({ index, data }) => (indexes[data as number] === index ? (data as number) : undefined),
+      keptIndex: () => Math.min(...cuts.slice(cutsBefore)),
+    }
+    const timestamp = timestampOf(random.below(entries.length))
+    const { way, request } = planRead(random, owned, { key: random.pick(...KEYS), timestamp })
+    if (request.live) request.to ??= entries.length
+    const pause = random.pick(0, 1, 20)
+    const afterDelivery = random.pick<() => unknown>(
+      () => turns(pause),
+      () => replaced,
+    )
+    readings.push(new Reading(log, owned, { way, request }, history, { ready: random.maybe(0.4, replaced), afterDelivery }))
+  }
+
+  await appendBatch()
+  for (let round = 0; round < ROUNDS; round++) {
+    await follower.catchUp()
+    const replaced = deferred<void>()
+    for (let i = 0; i < READERS_PER_ROUND; i++)
+      startReader(random.pick<ReadableWal<unknown>>(owned, follower, owner, client), replaced.promise)
+    try {
+      // The reads of a shared log open only when its owner has answered.
+      await Promise.all([owner.catchUp(), client.catchUp()])
+      await turns(random.pick(1, 1, 50))
+      const keptIndex = random.below(entries.length)
+      cuts.push(keptIndex)
+      await owned.truncateAfter(keptIndex)
+      entries = entries.slice(0, keptIndex)
+      await appendBatch()
+      if (random.chance(0.7)) await Promise.all([follower.catchUp(), client.catchUp()])
+    } finally {
+      replaced.resolve()
+    }
+  }
 
   await eventually(() =>
     expect(readings.filter(reading => reading.isBehind && !reading.fault()).map(String)).toEqual([]),

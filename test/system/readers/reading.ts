@@ -4,6 +4,7 @@
  *   A reader delivers every selected entry from its start on, once and in order, or it fails. 'start' and a timestamp may
  *   pass only entries that the log had at the call, and that were deleted before the first delivery (in reverse, the last).
  *   A read with an end does not pass what truncateBefore() has deleted after an append that the read lacks.
+ *   A read whose last entry existed at the call delivers no entry that reuses an index.
  *
  * The expected entries come from the test's own history. The log supplies only the timing that no model can predict: how
  * far it had committed at the call, and how far it had deleted at a delivery. Callers check both against their models.
@@ -54,7 +55,7 @@ export interface Pace {
 }
 
 export interface Fault {
-  kind: 'wrong-entry' | 'skipped-entry' | 'missed-replacement' | 'empty-replay' | 'needless-failure'
+  kind: 'wrong-entry' | 'reused-index' | 'skipped-entry' | 'missed-replacement' | 'empty-replay' | 'needless-failure'
   detail: string
 }
 
@@ -173,6 +174,8 @@ export class Reading<T> {
     const entries = this.#history.entries()
     const wrong = this.#wrongIndex(entries)
     if (wrong !== undefined) return { kind: 'wrong-entry', detail: `entry ${wrong} in ${this}` }
+    const reused = this.#reusedIndex()
+    if (reused !== undefined) return { kind: 'reused-index', detail: `entry ${reused} in ${this}` }
     const skipped = this.#missing(entries).find(entry => this.#hasPassed(entry))
     if (skipped !== undefined) return { kind: 'skipped-entry', detail: `entry ${skipped.index} in ${this}` }
     if (this.#wasCut) return undefined
@@ -312,6 +315,14 @@ export class Reading<T> {
       previous = index
     }
     return undefined
+  }
+
+  /** Finds a delivery that was appended after the call, at an index that the log had at the call. */
+  #reusedIndex(): number | undefined {
+    const { live, to = Infinity } = this.#request
+    if ((live && to > this.#endAtCall) || this.#latestEnd !== this.#endAtCall) return undefined
+    const { nextSerial } = this.#history
+    return this.#delivered.find(({ index, serial }) => index <= this.#endAtCall && serial! >= nextSerial)?.index
   }
 
   /** A replay whose whole range was deleted, and later entries too, must not report that the log was empty. */
