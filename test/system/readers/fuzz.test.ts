@@ -162,7 +162,9 @@ test.runIf(CAN_SHARE).each(SEEDS)('no read with an end delivers a reused index (
       () => turns(pause),
       () => replaced,
     )
-    readings.push(new Reading(log, owned, { way, request }, history, { ready: random.maybe(0.4, replaced), afterDelivery }))
+    readings.push(
+      new Reading(log, owned, { way, request }, history, { ready: random.maybe(0.4, replaced), afterDelivery }),
+    )
   }
 
   await appendBatch()
@@ -173,14 +175,14 @@ test.runIf(CAN_SHARE).each(SEEDS)('no read with an end delivers a reused index (
       startReader(random.pick<ReadableWal<unknown>>(owned, follower, owner, client), replaced.promise)
     try {
       // The reads of a shared log open only when its owner has answered.
-      await Promise.all([owner.catchUp(), client.catchUp()])
+      await Promise.all([owner.version('a'), client.version('a')])
       await turns(random.pick(1, 1, 50))
       const keptIndex = random.below(entries.length)
       cuts.push(keptIndex)
       await owned.truncateAfter(keptIndex)
       entries = entries.slice(0, keptIndex)
       await appendBatch()
-      if (random.chance(0.7)) await Promise.all([follower.catchUp(), client.catchUp()])
+      if (random.chance(0.7)) await Promise.all([follower.catchUp(), client.version('a')])
     } finally {
       replaced.resolve()
     }
