@@ -17,6 +17,7 @@ import { producers } from './producers.mjs'
 import { reasons } from './reasons.mjs'
 import { service } from './service.mjs'
 import { stalls } from './stalls.mjs'
+import { state } from './state.mjs'
 import { sustained } from './sustained.mjs'
 
 /**
@@ -45,6 +46,7 @@ export const workloads = Object.entries({
   logs,
   jobs,
   footprint,
+  state,
   examples,
   reasons,
   producers,

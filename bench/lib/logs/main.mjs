@@ -78,9 +78,7 @@ const jobs = {
   },
   pass: () => log.replay(data => spotCheck(round.count++, data), isOver),
   json: () => log.replay(movie => checkTitle(round.count++, movie)),
-  loop() {
-    for (; round.count < round.limit; round.count++) spotCheck(round.count, log.get(round.count))
-  },
+  loop: () => log.replayEntries(data => spotCheck(round.count++, data)),
   async replay() {
     while (!isOver()) await log.replay(data => spotCheck(round.count++ % stored, data), isOver)
   },

@@ -37,6 +37,9 @@ export const logStores = {
       async replay(visit) {
         for await (const chunk of wal.replay().chunks()) for (const { data } of chunk) visit(data)
       },
+      async replayEntries(visit) {
+        for await (const { data } of wal.replay()) visit(data)
+      },
       get: offset => wal.getSync(offset + 1).data,
       close: () => wal.close(),
     }
