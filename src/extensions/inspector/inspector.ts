@@ -1,6 +1,7 @@
 import { randomBytes } from 'node:crypto'
+import { localLogRule } from '../../core/internals.js'
 import type { WalBase } from '../../core/types/log.js'
-import { checkArgument, rules } from '../../core/validate.js'
+import { checkArgument } from '../../core/validate.js'
 import { systemClock } from '../../util/clock.js'
 import { createHandler, handleWeb, type Inspector } from './adapters.js'
 import { CompressedSizes } from './compressed-sizes.js'
@@ -36,7 +37,7 @@ const HEADERS = {
  * @experimental
  */
 export function inspectorFor(wal: WalBase<unknown>, options: InspectorOptions = {}): Inspector {
-  checkArgument('inspectorFor()', 'wal', wal, rules.localLog)
+  checkArgument('inspectorFor()', 'wal', wal, localLogRule)
   return createInspector(inspectedLog(wal), options)
 }
 

@@ -1,5 +1,6 @@
+import { localLogRule } from '../../../core/internals.js'
 import type { WalBase } from '../../../core/types/log.js'
-import { checkArgument, rules } from '../../../core/validate.js'
+import { checkArgument } from '../../../core/validate.js'
 import { recordEvents } from './events.js'
 import { readGauges } from './gauges.js'
 import { METRICS, type MetricDefinition, type MetricName } from './list.js'
@@ -62,7 +63,7 @@ export function exportToPrometheus(
   registry: PrometheusRegistry,
   client: PrometheusClient,
 ): () => void {
-  checkArgument('exportToPrometheus()', 'wal', wal, rules.localLog)
+  checkArgument('exportToPrometheus()', 'wal', wal, localLogRule)
   const exporter = getExporter(registry, client)
   const log = wal.directory
   const { metrics } = exporter
