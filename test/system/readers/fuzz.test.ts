@@ -158,13 +158,9 @@ test.runIf(CAN_SHARE).each(SEEDS)('no read with an end delivers a reused index (
     const { way, request } = planRead(random, owned, { key: random.pick(...KEYS), timestamp })
     if (request.live) request.to ??= entries.length
     const pause = random.pick(0, 1, 20)
-    const afterDelivery = random.pick<() => unknown>(
-      () => turns(pause),
-      () => replaced,
-    )
-    readings.push(
-      new Reading(log, owned, { way, request }, history, { ready: random.maybe(0.4, replaced), afterDelivery }),
-    )
+    const stall = random.maybe(0.5, replaced)
+    const pace = { ready: random.maybe(0.4, replaced), afterDelivery: () => stall ?? turns(pause) }
+    readings.push(new Reading(log, owned, { way, request }, history, pace))
   }
 
   await appendBatch()
@@ -172,7 +168,7 @@ test.runIf(CAN_SHARE).each(SEEDS)('no read with an end delivers a reused index (
     await follower.catchUp()
     const replaced = deferred<void>()
     for (let i = 0; i < READERS_PER_ROUND; i++)
-      startReader(random.pick<ReadableWal<unknown>>(owned, follower, owner, client), replaced.promise)
+      startReader(random.pick(owned, follower, owner, client), replaced.promise)
     try {
       // The reads of a shared log open only when its owner has answered.
       await Promise.all([owner.version('a'), client.version('a')])
