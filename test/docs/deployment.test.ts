@@ -29,6 +29,6 @@ it.runIf(CAN_SHARE)('getWal() keeps the log across a build', async () => {
   expect(await deploy(join(project, 'events'))).toEqual({ ended: 0, output: '2\n' })
 })
 
-it('getWal() refuses a relative path', async () => {
-  expect(await nextProject().deploy('events')).toEqual({ ended: 1, output: expect.stringContaining('absolute path') })
+it.each(['events', ''])('getWal() refuses the path %j', async path => {
+  expect(await nextProject().deploy(path)).toEqual({ ended: 1, output: expect.stringContaining('absolute path') })
 })

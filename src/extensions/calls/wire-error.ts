@@ -1,4 +1,5 @@
 import { isError, messageOf, WalError, type WalErrorCode } from '../../core/errors.js'
+import { defineFields } from '../../util/define-fields.js'
 import { isPlainObject } from '../../util/plain-object.js'
 import { jsonChange } from './json-change.js'
 
@@ -39,9 +40,9 @@ export function errorFromWire({ name, message, isWalError, stack, properties = {
     ? new WalError(properties['code'] as WalErrorCode, message, options)
     : new ErrorClass(message, options)
 
-  Object.assign(error, properties)
+  defineFields(error, properties)
   error.message = message
-  if (error.name !== name) error.name = name
+  if (error.name !== name) defineFields(error, { name })
   // The stack of this process would only show the code that reads from the connection.
   if (stack !== undefined) error.stack = stack
   return error

@@ -107,6 +107,16 @@ describe('a load', () => {
     aggregates(wal, { ...first, evolve: adding(10), snapshots: 'tens' })
   })
 
+  it('refuses a second evaluation of the module, and keeps the first result usable', async () => {
+    const wal = await open(new SimulatedFileSystem())
+    await wal.appendBatch([5, 7], { key: 'account' })
+    const evaluateModule = () => aggregates(wal, { initial: () => 0, evolve: (sum, n) => sum + n, snapshots: 's' })
+
+    const kept = evaluateModule()
+    expect(evaluateModule).toThrow(/evaluates that module again, keep the result on globalThis/)
+    expect((await kept.load('account')).state).toBe(12)
+  })
+
   it('needs a new name to notice a changed helper', async () => {
     let rate = 1
     const domain = { initial: () => 0, evolve: (sum: number) => sum + rate }
