@@ -24,3 +24,20 @@ test.for(['zone.js', 'Bluebird', 'frozen prototypes'])(
     expect(stderr).not.toMatch(/unhandled/i)
   },
 )
+
+test('an append resolves before its commit event if Bluebird is the global Promise', async ({ skip }) => {
+  skip(!IS_INSTALLED && !process.env['CI'], 'run scripts/install-test-tools.sh')
+  assertBuildIsFresh()
+
+  // This shows that the build uses native promises. With Bluebird's, a tail also cannot keep up with the appends.
+  const program = `
+    import { openMemoryWal } from 'walrus-wal/testing'
+    const wal = await openMemoryWal()
+    wal.on('commit', () => console.log('event'))
+    await wal.append('a').then(() => console.log('promise'))
+    await wal.close()`
+  const args = ['--require', fromRoot('test/system/platforms/host.cjs'), '--input-type=module', '--eval', program]
+  const options = { cwd: fromRoot(), env: { ...process.env, WALRUS_HOST: 'Bluebird' } }
+  const { stdout } = await promisify(execFile)(process.execPath, args, options)
+  expect(stdout).toBe('promise\nevent\n')
+})
