@@ -110,11 +110,11 @@ describe('a load', () => {
   it('refuses a second evaluation of the module, and keeps the first result usable', async () => {
     const wal = await open(new SimulatedFileSystem())
     await wal.appendBatch([5, 7], { key: 'account' })
-    const evaluateModule = () => aggregates(wal, { initial: () => 0, evolve: (sum, n) => sum + n, snapshots: 's' })
+    const evaluateModule = () => aggregates(wal, { initial: () => 0, evolve: (sum: number) => sum + 1, snapshots: 's' })
 
     const kept = evaluateModule()
     expect(evaluateModule).toThrow(/evaluates that module again, keep the result on globalThis/)
-    expect((await kept.load('account')).state).toBe(12)
+    expect((await kept.load('account')).state).toBe(2)
   })
 
   it('needs a new name to notice a changed helper', async () => {
