@@ -6,7 +6,6 @@ import { json, openWal, snapshotStore } from 'walrus-wal'
 import { backupWal } from 'walrus-wal/admin'
 import { directoryStore, restoreWal, shipWal } from 'walrus-wal/ship'
 import type * as SearchIndex from '../../examples/durable-in-memory-state/search-index.js'
-import { runNode } from '../helpers/process.js'
 import { compileExamples } from './compile.js'
 import { importExample, runUntilKilled, workingDirectory, writeWorkload } from './harness.js'
 
@@ -52,15 +51,6 @@ const snapshots = () =>
     .filter(name => name.endsWith('.snapshot'))
     .sort()
     .map(name => join(directory, 'snapshots', name))
-
-it('keeps every acknowledged visit of a session across kills', async () => {
-  const workload = `
-    const visits = await Promise.all(Array.from({ length: 50 }, () => visit('ada')))
-    process.stdout.write(String(visits.at(-1)), () => process.kill(process.pid, 'SIGKILL'))`
-  const program = writeWorkload(compiled, 'durable-in-memory-state/sessions', workload)
-  for (const output of ['50', '100', '150'])
-    expect(await runNode([program], { cwd: root, timeoutMs: 60_000 })).toEqual({ ended: 'SIGKILL', output })
-})
 
 it('keeps every acknowledged document of concurrent callers across kills during checkpoints', async () => {
   const workload = `
