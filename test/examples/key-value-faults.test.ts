@@ -81,6 +81,28 @@ describe('the key-value store', () => {
     await changes.checkReopened(disk)
   })
 
+  it.each(['catches up', 'is deleted'])('resumes once the consumer that has filled the disk %s', async how => {
+    const [disk, changes] = [new SimulatedFileSystem({ capacityBytes: 5 * MIB }), new Changes(20)]
+    const { store } = await open(disk)
+    const { wal } = store
+    const mirror = wal.consumer('mirror')
+    await mirror.checkpoint()
+    let pauses = 0
+    wal.on('pause', () => pauses++)
+    const writing = changes.write(store, 7)
+    await until(() => wal.status === 'paused')
+    await turns(2000)
+    expect(pauses).toBeLessThan(500) // A retry must not cause the next one at once.
+
+    if (how === 'catches up') await mirror.seek('end')
+    else await mirror.close().then(() => wal.deleteConsumer('mirror'))
+    await until(() => wal.status === 'open')
+    await mirror.close().then(() => wal.deleteConsumer('mirror'))
+    await writing
+    await store.close()
+    await changes.checkReopened(disk)
+  })
+
   it('falls back to the older snapshot, and does not open without any', async () => {
     const flip = (image: SimulatedFileSystem, path: string) =>
       image.place(path, image.contents(path).fill(0xa5, 5000, 5001))
