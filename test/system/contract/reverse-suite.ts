@@ -171,6 +171,15 @@ export function reverseSuite(createFixture: FixtureFactory): void {
       expect(await collectIndexes(fresh)).toEqual(down(300, 1))
     })
 
+    test('shows where it stopped after such a failure', async () => {
+      const wal = await openFilled(20)
+      const cursor = wal.replay({ reverse, chunkMaxEntries: 1 })
+      await cursor.next()
+      await wal.truncateAfter(10)
+      await walError(cursor.next(), 'WAL_TRUNCATED')
+      expect(cursor.nextIndex).toBe(19)
+    })
+
     test('ends at the new first index after a head truncation, or fails if from was explicit', async () => {
       const wal = await openFilled(500)
       const [open, named] = [wal.replay({ reverse }), wal.replay({ from: 1, reverse })]
