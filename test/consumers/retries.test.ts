@@ -217,7 +217,7 @@ describe.each<[string, RunOptions<string>]>([
     expect(calls.filter(chunk => chunk[0]! % 3 !== 1 || chunk.length % 3 !== 0)).toEqual([])
   })
 
-  it('lets stop() stop between the parts of a chunk', async () => {
+  it('ends at stop() between the parts of a chunk', async () => {
     const wal = await withBatches(1000)
     const { consumer, calls, running } = start(wal, options, chunk => {
       if (chunk.length <= 10 && chunk.includes(600)) queueMicrotask(() => void consumer.stop())

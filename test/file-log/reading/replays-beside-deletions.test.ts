@@ -67,17 +67,17 @@ it('the stalled replay of a follower makes a full log drop no more entries', asy
   expect(await entriesKept(true)).toBeGreaterThanOrEqual(await entriesKept(false))
 })
 
-it('stalled replays keep no space that truncateBefore() has freed', async () => {
+it.each(['truncateBefore', 'compact'])('stalled replays keep no space that %s() has freed', async method => {
   const fs = new SimulatedFileSystem()
   await using wal = await openLog(fs)
-  for (let i = 0; i < 5; i++) await wal.append('x'.repeat(1_000_000)).then(() => wal.rotate())
+  for (let i = 0; i < 5; i++) await wal.append('x'.repeat(1_000_000), { key: 'k' }).then(() => wal.rotate())
   await using follower = await follow(fs)
   await using _ofWriter = wal.replay()
   await using _ofFollower = follower.replay()
-  const index = await wal.append('snapshot')
+  const index = await wal.append('snapshot', { key: 'k', deletes: 'earlier' })
   const used = fs.usedBytes
 
-  await wal.truncateBefore(index)
+  await (method === 'compact' ? wal.compact() : wal.truncateBefore(index))
   await follower.catchUp()
   await vi.waitFor(() => expect(used - fs.usedBytes).toBeGreaterThan(4_500_000), { timeout: 30_000 })
 })
