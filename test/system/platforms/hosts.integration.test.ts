@@ -4,13 +4,16 @@ import { promisify } from 'node:util'
 import { expect, test } from 'vitest'
 import { assertBuildIsFresh, fromRoot } from '../../helpers/project.js'
 
-const IS_INSTALLED = existsSync(fromRoot('build/tools/hosts'))
+function requireLibraries(): void {
+  if (!existsSync(fromRoot('build/tools/hosts')))
+    throw new Error('This test needs zone.js and Bluebird. Run scripts/install-test-tools.sh.')
+}
 
 test.for(['zone.js', 'Bluebird', 'frozen prototypes'])(
   'the tour passes in a process with %s',
   { timeout: 600_000 },
-  async (host, { skip }) => {
-    skip(host !== 'frozen prototypes' && !IS_INSTALLED && !process.env['CI'], 'run scripts/install-test-tools.sh')
+  async host => {
+    if (host !== 'frozen prototypes') requireLibraries()
     assertBuildIsFresh()
 
     // The child processes of the tour inherit these.
@@ -25,8 +28,8 @@ test.for(['zone.js', 'Bluebird', 'frozen prototypes'])(
   },
 )
 
-test('an append resolves before its commit event if Bluebird is the global Promise', async ({ skip }) => {
-  skip(!IS_INSTALLED && !process.env['CI'], 'run scripts/install-test-tools.sh')
+test('an append resolves before its commit event if Bluebird is the global Promise', async () => {
+  requireLibraries()
   assertBuildIsFresh()
 
   // This shows that the build uses native promises. With Bluebird's, a tail also cannot keep up with the appends.
