@@ -168,7 +168,7 @@ export const logs = [
   timed('batches', 'Awaited batches of 1,000', { limit: 100_000 }),
   timed('bulk', 'Bulk import', { limit: 100_000 }),
   ...firstPass('pass', 'First pass of a new process over 100 MB, with `replay().chunks()`'),
-  ...firstPass('loop', "The same pass with the README's `replay()`, entry by entry"),
+  ...firstPass('loop', "First pass of a new process over 100 MB, with the README's `replay()`, entry by entry"),
   {
     name: 'logs-first-json',
     title: 'A first pass in chunks that parses each record as JSON',
