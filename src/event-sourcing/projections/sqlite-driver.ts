@@ -33,7 +33,7 @@ export function firstRow<Row = object>(database: Database, sql: string, ...value
   const statement = fromDriver(database.prepare(sql))
   const row = fromDriver(statement.get(...values))
   // A driver with callbacks returns its statement.
-  if (typeof Object(row).get === 'function') throw unsupportedDriver()
+  if (typeof Object(row).get === 'function' || Array.isArray(row)) throw unsupportedDriver()
   return (row ?? undefined) as Row | undefined
 }
 
@@ -45,6 +45,6 @@ export function fromDriver<Result>(result: Result): Result {
 
 function unsupportedDriver(): TypeError {
   return wrongType(
-    'readModel() does not support an asynchronous driver. Use a synchronous one that returns rows as objects, such as node:sqlite or better-sqlite3',
+    'readModel() does not support an asynchronous driver, or rows as arrays. Use a synchronous driver that returns rows as objects, such as node:sqlite or better-sqlite3',
   )
 }
