@@ -14,3 +14,9 @@ test('a log is opened with the type arguments of Wal', () => {
   }
   expectTypeOf(typed).toBeFunction()
 })
+
+test('the types that are derived from openWal() are those without an encoding', () => {
+  expectTypeOf<Awaited<ReturnType<typeof openWal>>>().toEqualTypeOf<Wal<Buffer, Uint8Array | string>>()
+  expectTypeOf<{ sync: 'never' }>().toExtend<Parameters<typeof openWal>[1]>()
+  expectTypeOf({ encoding: json() }).not.toExtend<Parameters<typeof openWal>[1]>()
+})

@@ -119,6 +119,19 @@ export interface Encoding<In, Out = In> {
   decode(bytes: Buffer): Out
 }
 
+/**
+ * Options without an encoding. No value matches `WithEncoding`. Without it, TypeScript 7 would blame the encoding for any
+ * wrong option, because it reports only the last overload.
+ */
+export type NoEncoding = { encoding?: undefined } | WithEncoding
+
+interface WithEncoding {
+  encoding: Encoding<never, unknown>
+  [encodingMustNotBeOptional]: never
+}
+
+declare const encodingMustNotBeOptional: unique symbol
+
 /** An entry without its payload. */
 export type EntryMetadata = Omit<Entry<unknown>, 'data'>
 

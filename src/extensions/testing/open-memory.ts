@@ -1,5 +1,5 @@
 import { walRules } from '../../core/options.js'
-import type { Encoding } from '../../core/types/entries.js'
+import type { Encoding, NoEncoding } from '../../core/types/entries.js'
 import type { Wal } from '../../core/types/log.js'
 import type { WalOptions } from '../../core/types/opening.js'
 import { checkArgument, checkOptions, oneOf } from '../../core/validate.js'
@@ -54,9 +54,7 @@ export interface MemoryWal<Out, In = Out> extends Wal<Out, In> {
 export function openMemoryWal<Out, In = Out>(
   options: MemoryWalOptions & { encoding: Encoding<In, Out> },
 ): Promise<MemoryWal<Out, In>>
-export function openMemoryWal(
-  options?: MemoryWalOptions & { encoding?: undefined },
-): Promise<MemoryWal<Buffer, Uint8Array | string>>
+export function openMemoryWal(options?: MemoryWalOptions & NoEncoding): Promise<MemoryWal<Buffer, Uint8Array | string>>
 export async function openMemoryWal(
   options: MemoryWalOptions & { encoding?: Encoding<never, unknown> } = {},
 ): Promise<MemoryWal<unknown, never>> {
