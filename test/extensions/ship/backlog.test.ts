@@ -171,6 +171,15 @@ describe('an unfinished backlog that cannot extend the shipped state', () => {
     expect(await fixture.restore({ salvage: true })).toMatchObject({ lastIndex: 7 })
   })
 
+  it('marks a salvage, or a restore by index, that ends before the replacement of erased entries', async () => {
+    const { fixture, wal } = await erasedBacklog()
+    expect(await fixture.restore({ salvage: true })).toMatchObject({ mayLackEntries: true, lostRanges: [] })
+    await fixture.ship(wal, SHIPPING)
+    expect(await fixture.restore({ index: 13 })).toMatchObject({ mayLackEntries: true, lostRanges: [] })
+    for (const options of [{}, { index: 1 }, { index: 14 }, { salvage: true }])
+      expect(await fixture.restore(options)).toMatchObject({ mayLackEntries: false })
+  })
+
   it('needs a salvage if it is the first upload', async () => {
     const { fixture } = await erasedBacklog(newLog)
     await expect(fixture.restore()).rejects.toMatchObject({ code: 'WAL_NOT_FOUND' })
