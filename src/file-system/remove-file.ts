@@ -19,10 +19,3 @@ export async function removeIfExists(fs: FileSystem, path: string): Promise<bool
 export async function removeFile(fs: FileSystem, path: string): Promise<boolean> {
   return (await fs.stat(path))?.kind === 'file' && removeIfExists(fs, path)
 }
-
-/** Deletes a directory with its contents. A symbolic link is deleted, not followed. */
-export async function removeTree(fs: FileSystem, path: string): Promise<void> {
-  if ((await fs.stat(path))?.kind !== 'directory') return fs.unlink(path)
-  for (const name of await fs.list(path)) await removeTree(fs, `${path}/${name}`)
-  await fs.removeDirectory?.(path)
-}
