@@ -27,7 +27,13 @@ export function stageJson(bytes: Buffer, from: number, to: number): void {
 export function jsonChecker(bytes: Buffer): JsonChecker {
   let [start, end, copy] = [0, 0, -1]
   return (from, to) => {
-    if (wasmCodec === undefined || to - from > JSON_BYTES) return 'other'
+    if (wasmCodec === undefined || to - from >= wasmCodec.stage.bytes.length) return 'other'
+    if (to - from > JSON_BYTES) {
+      // Every blocking read overwrites this larger buffer too, so nothing keeps data in it.
+      const { bytes: staged, address } = wasmCodec.stage
+      staged[bytes.copy(staged, 0, from, to)] = 0
+      return VERDICTS[wasmCodec.checkJson(address, address + to - from)]!
+    }
     if (copy !== copies || from < start || to > end) {
       start = from
       end = Math.min(bytes.length, from + JSON_BYTES)

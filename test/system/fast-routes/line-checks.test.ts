@@ -87,3 +87,21 @@ test('the schema sees no line after the one at which an import fails', async () 
   await expect(pipeline([body], sink)).rejects.toMatchObject({ code: 'WAL_ENTRY_TOO_LARGE' })
   expect(seen).toEqual([1, 2])
 })
+
+test.each([40, 65_536, 65_537, 1_114_111, 1_114_112])('numbers are told from hashes in a line of %i bytes', length => {
+  const accepted = ['"a1e999"', '"1e999-a"', '"9007199254740993"', '1e300']
+  const refused = ['1e999', '1e999,"a"', '9007199254740993,"a"', '1,']
+  for (const options of [{}, { repeatsName }]) {
+    const splitter = new LineSplitter({
+      ...options,
+      as: 'json',
+      isVerbatim: true,
+      jsonChecker,
+      maxLineBytes: length,
+      onInvalid() {},
+    })
+    const passes = (end: string) =>
+      splitter.write([{ chunk: `["${'x'.repeat(length - 5 - end.length)}",${end}]\n` }]).lines.length > 0
+    expect([...accepted, ...refused].filter(passes)).toEqual(accepted)
+  }
+})
