@@ -31,6 +31,12 @@ export function emptyBatchSuite(createFixture: FixtureFactory): void {
       expect([await reopened.lastSequence('p'), await collectData(reopened.replay())]).toEqual([4n, ['entry']])
     })
 
+    test('leaves nothing in the backlog', async () => {
+      const wal = await createFixture().open()
+      await wal.appendBatch([], producer(1))
+      expect(wal.stats()).toMatchObject({ pendingBytes: 0, pendingEntries: 0 })
+    })
+
     test('is ordered with appends that are not awaited', async () => {
       const wal = await createFixture().open()
       const calls = [1, 2, 3, 4, 5, 6].map(n => wal.appendBatch(n % 2 === 0 ? [] : [`${n}`], producer(n)))
