@@ -121,12 +121,12 @@ export interface Encoding<In, Out = In> {
 
 /**
  * Options without an encoding. No value matches `WithEncoding`. Without it, TypeScript 7 would blame the encoding for any
- * wrong option, because it reports only the last overload.
+ * wrong option, because it reports only the last overload. `Name` is a string that another overload takes as its encoding.
  */
-export type NoEncoding = { encoding?: undefined } | WithEncoding
+export type NoEncoding<Name = never> = { encoding?: undefined } | WithEncoding<Name>
 
-interface WithEncoding {
-  encoding: Encoding<never, unknown>
+interface WithEncoding<Name> {
+  encoding: Encoding<never, unknown> | Name
   [encodingMustNotBeOptional]: never
 }
 
