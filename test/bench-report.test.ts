@@ -21,13 +21,23 @@ it.each([
   ['µs CPU', { SQLite: [8000, 12_000] }, '8K–12K | **0.25× the CPU**'],
   ['syncs', { SQLite: [1000, 1500] }, '1K–1.5K | 2× as many'],
   // Ranges that overlap, as they are printed.
-  ['ms', { SQLite: [3040, 4500] }, '3K–4.5K | the same'],
-  ['ms', { SQLite: [1400, 2100] }, '1.4K–2.1K | the same'],
-  ['ms', { SQLite: [2900, 9000], LMDB: [3200, 3300] }, '2.9K–9K | LMDB: 3.2K–3.3K | the same'],
+  ['ms', { SQLite: [3040, 4500] }, '3K–4.5K | 1.5× faster (within the noise)'],
+  ['ms', { SQLite: [1400, 2100] }, '1.4K–2.1K | 1.4× slower (within the noise)'],
+  ['ms', { SQLite: [2900, 9000], LMDB: [3200, 3300] }, '2.9K–9K | LMDB: 3.2K–3.3K | 1.1× faster (within the noise)'],
+  ['ms', { SQLite: [1900, 2900] }, '1.9K–2.9K | 1.03× slower (within the noise)'],
+  ['ms', { SQLite: [2000, 3000] }, '2K–3K | the same'],
   ['ms', { SQLite: [200, 2100], LMDB: [1000, 1500] }, '200–2.1K | LMDB: 1K–1.5K | 2× slower'],
-])('prints the paired ratio to the best peer: %s, %j', (unit, peers, cells) => {
+])('prints the ratio of medians to the best peer: %s, %j', (unit, peers, cells) => {
   const table = resultTable([{ title: 'Row', unit, samples: { 'walrus-wal': [2000, 3000], ...peers } }])
   expect(table.split('\n')[2]).toBe(`| Row (${unit}) | 2K–3K | ${cells} |`)
+})
+
+it("prints the ratio of the README's two medians, although the rounds pair differently", () => {
+  const samples = { 'walrus-wal': [1000, 2140, 2200], peer: [3000, 4500, 3560] }
+  const [table] = readmeSection([
+    { node: '24.1.0', scale: 1, results: [{ name: 'logs-lone', unit: 'entries/s', samples }] },
+  ])
+  expect(table).toContain('| 2.1K | peer: 3.6K | 1.7× slower |')
 })
 
 it("shows the best peer in the README, with the caveats of the table's own runs", () => {
@@ -36,7 +46,7 @@ it("shows the best peer in the README, with the caveats of the table's own runs"
     { node: '24.1.0', scale: 1, wasBusy: true, results: [{ name: 'logs-lone', unit: 'entries/s', samples }] },
     { node: '26.1.0', scale: 0.5, results: [{ name: 'other', unit: 'ms', samples }] },
   ])
-  expect(table).toMatch(/one caller, which raft-wal blocks \(entries\/s\) \| 20 \| fast: 40 \| 2× slower \|$/)
+  expect(table).toMatch(/one caller, which the peer blocks \(entries\/s\) \| 20 \| fast: 40 \| 2× slower \|$/)
   expect(notes).toMatch(/^Medians on Node.js 24,.*\n.*unreliable.*$/)
 })
 
