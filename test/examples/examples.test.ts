@@ -24,6 +24,7 @@ const STANDALONE: Record<string, RegExp> = {
   '2-replay': /^From index 5:\n5 kitchen 21\n6 cellar 12\n.*\n5 21\n4 18\n2 21\n1 18\n.*\n6 cellar\n$/,
   '3-rotation': /^receipt 6: tea\n(receipt .*\n){4}segment 1-3\nsegment 4-5\nsegment 6-8\nsegment 9-10\n$/,
   '4-projection': /^scan 4: .*\nscan 5: .*\nscan 6: .*\n$/,
+  '6-recorder': /^2010-01-01: 2 readings, mean 4.500 °C\n2010-01-02: 2 readings, .*\n(entry [234]: .*\n){3}$/,
   'projections/sqlite-view': /^apples 10\nbread 2$/m,
   'exactly-once-ingestion/import-flights': /^skipped 20000 and appended 0\n$/,
   'exactly-once-ingestion/payment-inbox': /^(pay-\d duplicate\n){3}$/,

@@ -1,0 +1,97 @@
+// Preloaded into the recorder. It kills the process at a planned moment, and writes what it sees to events.ndjson.
+// recorder.integration.test.ts describes the plan and the events.
+import { subscribe } from 'node:diagnostics_channel'
+import fs from 'node:fs'
+import { basename, join } from 'node:path'
+
+const TICK_MS = 50
+/** Gives a source that ignores backpressure the time to run ahead. */
+const REST_TICKS = 6
+const DEADLOCK_TICKS = 40
+const LOG = 'data/log'
+
+const { moment, target, total } = JSON.parse(fs.readFileSync('plan.json', 'utf8'))
+let committed = 0
+let bytesRead = 0
+let isSourceRead = false
+let isPaused = false
+let quietTicks = 0
+
+const report = event => fs.appendFileSync('events.ndjson', `${JSON.stringify(event)}\n`)
+const isDue = (name, index = committed) => name === moment && index >= target
+const isAtRest = () => (isPaused || committed === total) && quietTicks >= REST_TICKS
+
+function die() {
+  report({ killed: { isPaused, bytesRead } })
+  process.kill(process.pid, 'SIGKILL')
+}
+
+function measureLog() {
+  const usage = { starts: [], segmentBytes: 0, directoryBytes: 0 }
+  for (const name of fs.readdirSync(LOG, { recursive: true })) {
+    const stat = fs.statSync(join(LOG, name), { throwIfNoEntry: false })
+    if (!stat?.isFile()) continue
+    usage.directoryBytes += stat.size
+    if (!name.endsWith('.wal')) continue
+    usage.segmentBytes += stat.size
+    usage.starts.push(Number.parseInt(name.split('-')[1], 10))
+  }
+  return usage
+}
+
+subscribe('walrus:pause', () => (isPaused = true))
+subscribe('walrus:resume', () => (isPaused = false))
+subscribe('walrus:commit', ({ lastIndex }) => {
+  committed = lastIndex
+  quietTicks = 0
+  report(measureLog())
+  if (isDue('commit')) die()
+})
+if (fs.existsSync(LOG)) report(measureLog())
+
+const { push } = fs.ReadStream.prototype
+fs.ReadStream.prototype.push = function (chunk) {
+  bytesRead += chunk?.length ?? 0
+  isSourceRead = chunk === null
+  quietTicks = 0
+  return push.call(this, chunk)
+}
+
+const { link, rename } = fs
+fs.link = (from, to, done) =>
+  link(from, to, error => {
+    if (to.endsWith('.wal') && isDue('new segment')) die()
+    done(error)
+  })
+
+let hasWaited = false
+fs.rename = (from, to, done) => {
+  if (!to.endsWith('.snapshot')) return rename(from, to, done)
+  const index = Number.parseInt(basename(to), 10)
+  if (isDue('before snapshot', index)) die()
+  // The snapshot never completes, so the projection is stuck.
+  if (isDue('paused') || isDue('source read')) return void watch.ref()
+  rename(from, to, error => {
+    if ((hasWaited && index === committed) || isDue('after snapshot', index)) die()
+    done(error)
+  })
+}
+
+// Holds back the timer of auditTime() until the log is full, so that the next snapshot has every stored entry.
+const { setInterval } = globalThis
+globalThis.setInterval = (callback, ...rest) => {
+  const isOfRxjs = new Error().stack.includes('intervalProvider')
+  if (!isOfRxjs || !isDue('saved while paused')) return setInterval(callback, ...rest)
+  return setInterval(() => {
+    if (!isAtRest()) return
+    hasWaited = true
+    callback()
+  }, TICK_MS)
+}
+
+const watch = setInterval(() => {
+  quietTicks++
+  if (isDue('paused') && isAtRest()) die()
+  if (moment === 'source read' && isPaused && isSourceRead) die()
+  if (moment === 'deadlock' && isPaused && quietTicks >= DEADLOCK_TICKS) die()
+}, TICK_MS).unref()

@@ -1,0 +1,292 @@
+// Compares what the recorder prints with its input, after kills, power losses, bad input and damage.
+import { cpSync, readdirSync, readFileSync, rmSync, statSync, truncateSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { beforeAll, describe, expect, it } from 'vitest'
+import { programDirectory, startProgram } from '../helpers/program.js'
+import { fromRoot } from '../helpers/project.js'
+import { replaceOnce } from '../helpers/replace.js'
+import { IS_SOAK } from '../helpers/tier.js'
+import { compileExamples } from './compile.js'
+
+const MAX_BYTES = 256 * 1024
+/** The retention guide also allows the reserve, metadata and one consumer. */
+const MAX_DIRECTORY_BYTES = MAX_BYTES + (256 + 32 + 8) * 1024
+const MOMENTS = ['commit', 'new segment', 'before snapshot', 'after snapshot', 'paused', 'saved while paused'] as const
+
+type Reading = { time: string; celsius: number }
+type Edit = [from: string, to: string]
+type Moment = (typeof MOMENTS)[number] | 'source read' | 'deadlock'
+
+/** What recorder-probe.mjs reports: the files of the log at each commit, and the state at a kill. */
+interface ProbeEvent {
+  starts?: number[]
+  segmentBytes?: number
+  directoryBytes?: number
+  killed?: { isPaused: boolean; bytesRead: number }
+}
+
+const NO_PRODUCER: Edit = ["{ producer: { id: 'readings' } }", '']
+
+const year: Reading[] = readFileSync(
+  fromRoot('node_modules/vega-datasets/data/seattle-weather-hourly-normals.csv'),
+  'utf8',
+)
+  .trim()
+  .split('\n')
+  .slice(1)
+  .map(line => line.split(','))
+  .map(([time, , celsius]) => ({ time: `${time}Z`, celsius: Number(celsius) }))
+
+const firstDays = (count: number) => year.slice(0, count * 24)
+const dayOf = (reading: Reading | undefined) => reading?.time.slice(0, 10)
+const ndjson = (readings: Reading[]) => readings.map(reading => `${JSON.stringify(reading)}\n`).join('')
+
+/** These are padded, so that about 1,000 of them fill the log. */
+function largeReadings(count: number, stepMs: number): Reading[] {
+  const note = 'x'.repeat(150)
+  return Array.from({ length: count }, (_, n) => ({ time: new Date(n * stepMs).toISOString(), celsius: n, note }))
+}
+
+function expectedOutput(readings: Reading[]): string {
+  const means = Array.from(new Set(readings.map(dayOf)), day => {
+    const ofDay = readings.filter(reading => dayOf(reading) === day)
+    const sum = ofDay.reduce((total, { celsius }) => total + celsius, 0)
+    return `${day}: ${ofDay.length} readings, mean ${(sum / ofDay.length).toFixed(3)} °C\n`
+  })
+  const entries = readings.map(({ time, celsius }, at) => `entry ${at + 1}: ${celsius} °C at ${time}\n`)
+  return [...means, ...entries.slice(-3)].join('')
+}
+
+let source: string
+beforeAll(async () => {
+  source = readFileSync(join(await compileExamples('recorder'), '6-recorder.js'), 'utf8')
+})
+
+/** A copy of the example, with its input and its data, in a directory of its own. */
+class Recorder {
+  readonly #cwd = programDirectory()
+  #readings: Reading[] = []
+
+  constructor(readings: Reading[], ...edits: Edit[]) {
+    const edited = edits.reduce((code, [from, to]) => replaceOnce(code, from, to), source)
+    writeFileSync(this.path('main.mjs'), edited)
+    this.setInput(readings)
+  }
+
+  path(...names: string[]): string {
+    return join(this.#cwd, ...names)
+  }
+
+  setInput(readings: Reading[], suffix = ''): void {
+    this.#readings = readings
+    writeFileSync(this.path('input'), ndjson(readings) + suffix)
+  }
+
+  async #node(expectedEnd: number | string, ...args: string[]) {
+    const program = startProgram(this.#cwd, ...args)
+    expect(await program.ended, program.stderr).toBe(expectedEnd)
+    return program
+  }
+
+  #run(expectedEnd: number | string, plan = {}) {
+    writeFileSync(this.path('plan.json'), JSON.stringify({ ...plan, total: this.#readings.length }))
+    const probe = new URL('recorder-probe.mjs', import.meta.url).href
+    return this.#node(expectedEnd, '--import', probe, 'main.mjs', 'input', 'data')
+  }
+
+  async finish(): Promise<string> {
+    return (await this.#run(0)).stdout
+  }
+
+  async finishAfterPowerLosses(seed: number): Promise<string> {
+    return (await this.#node(0, fromRoot('test/examples/recorder-power-loss.mjs'), 'input', '/data', `${seed}`)).stdout
+  }
+
+  async expectExact(): Promise<void> {
+    expect(await this.finish()).toBe(expectedOutput(this.#readings))
+  }
+
+  async expectError(message: string): Promise<void> {
+    expect(await this.#run(1)).toMatchObject({ stdout: '', stderr: expect.stringContaining(message) })
+  }
+
+  /** Runs until the first such moment at or after the index `target`. */
+  async killAt(moment: Moment, target = 1) {
+    await this.#run('SIGKILL', { moment, target })
+    return this.#events().at(-1)!.killed!
+  }
+
+  #events(): ProbeEvent[] {
+    const lines = readFileSync(this.path('events.ndjson'), 'utf8').trim().split('\n')
+    return lines.map(line => JSON.parse(line))
+  }
+
+  peak(size: 'segmentBytes' | 'directoryBytes'): number {
+    return Math.max(...this.#events().map(event => event[size] ?? 0))
+  }
+
+  /** Retention deletes the segments, so this uses every file name that the probe has ever seen. */
+  daysInsideASegment(): Reading[] {
+    const starts = new Set(this.#events().flatMap(event => event.starts ?? []))
+    return this.#readings.filter((reading, at, all) => dayOf(reading) !== dayOf(all[at - 1]) && !starts.has(at + 1))
+  }
+
+  /** Cuts the end off the newest snapshots. */
+  damageSnapshots(count = Number.POSITIVE_INFINITY): void {
+    const names = readdirSync(this.path('data/snapshots')).filter(name => name.endsWith('.snapshot'))
+    for (const name of names.sort().slice(-count)) {
+      const path = this.path('data/snapshots', name)
+      truncateSync(path, statSync(path).size - 3)
+    }
+  }
+}
+
+describe('the recorder, on a year of weather', () => {
+  it('stays exact and bounded through kills, and starts a segment for each day', { timeout: 600_000 }, async () => {
+    const recorder = new Recorder(year)
+    const kills = IS_SOAK ? 30 : 12
+    for (let kill = 0; kill < kills; kill++) {
+      // The end of the file is left for the last run, because a run can pass its target by a full log.
+      const target = Math.ceil(((kill + 0.3) / kills) * year.length * 0.7)
+      await recorder.killAt(MOMENTS[kill % MOMENTS.length]!, target)
+    }
+    await recorder.expectExact()
+    expect(recorder.daysInsideASegment()).toEqual([])
+    expect(recorder.peak('segmentBytes')).toBeLessThanOrEqual(MAX_BYTES)
+    expect(recorder.peak('directoryBytes')).toBeLessThanOrEqual(MAX_DIRECTORY_BYTES)
+  })
+
+  it('stops reading its source while the projection is stuck', async () => {
+    const { isPaused, bytesRead } = await new Recorder(year).killAt('paused')
+    expect(isPaused).toBe(true)
+    expect(bytesRead).toBeGreaterThan(0)
+    expect(bytesRead).toBeLessThan(ndjson(year).length)
+  })
+
+  it('ends with the error of a projection that fails while the log is full', async () => {
+    const failure = "concatMap(() => new Promise((_, reject) => wal.on('pause', () => reject(Error('no ' + 'view')))))"
+    await new Recorder(year, ['concatMap(saveAndRelease)', failure]).expectError('no view')
+  })
+})
+
+describe('a broken copy of the recorder', () => {
+  it.each<[string, Edit]>([
+    ['has no producer', NO_PRODUCER],
+    ['resumes one entry early', ['view.lastIndex + 1', 'view.lastIndex || 1']],
+  ])('counts readings twice if it %s', async (_, edit) => {
+    const recorder = new Recorder(firstDays(2), edit)
+    await recorder.killAt('after snapshot')
+    recorder.setInput(firstDays(3))
+    expect(await recorder.finish()).not.toBe(expectedOutput(firstDays(3)))
+  })
+
+  it('mixes days without the trigger', async () => {
+    const recorder = new Recorder(firstDays(3), ['trigger: newDay', ''])
+    await recorder.expectExact()
+    expect(recorder.daysInsideASegment()).not.toEqual([])
+  })
+
+  it('takes more space with a larger maxBytes', async () => {
+    const recorder = new Recorder(firstDays(40), ['256 * 1024', '2 ** 30'])
+    await recorder.expectExact()
+    expect(recorder.peak('segmentBytes')).toBeGreaterThan(MAX_BYTES)
+  })
+
+  it('reads its whole source into a full log with the default highWaterMark', async () => {
+    const recorder = new Recorder(year, ['highWaterMark: 16 * 1024,', ''])
+    expect(await recorder.killAt('source read')).toEqual({ isPaused: true, bytesRead: ndjson(year).length })
+  })
+
+  it('deadlocks after a kill if it does not release at the start', async () => {
+    const recorder = new Recorder(firstDays(60), ['await saveAndRelease(view);', ''])
+    await recorder.killAt('saved while paused')
+    expect(await recorder.killAt('deadlock')).toMatchObject({ isPaused: true })
+  })
+})
+
+describe('the recorder, with changing input', () => {
+  it('accepts an empty file, the same file, a grown file, and readings out of order', async () => {
+    const recorder = new Recorder([])
+    for (const readings of [[], firstDays(2), firstDays(2), firstDays(4), [...firstDays(4), ...firstDays(1)]]) {
+      recorder.setInput(readings)
+      await recorder.expectExact()
+    }
+  })
+
+  it.each([
+    ['half a line', '{"time":"20', 'Line 49'],
+    ['a line without a time', '{"celsius":1}\n', 'Chunk 49'],
+  ])('fails at %s, and continues once the file is corrected', async (_, line, message) => {
+    const recorder = new Recorder([])
+    recorder.setInput(firstDays(2), line)
+    await recorder.expectError(message)
+    recorder.setInput(firstDays(3))
+    await recorder.expectExact()
+  })
+
+  it('refuses a file whose stored lines have changed', async () => {
+    const recorder = new Recorder(firstDays(2))
+    await recorder.expectExact()
+    recorder.setInput(firstDays(3).slice(1))
+    await recorder.expectError('WAL_MISMATCH')
+  })
+})
+
+describe('the recorder, with damaged files', () => {
+  /** Records one day that is larger than the bound, so the log has lost its first entries. */
+  async function recordLargeDay(): Promise<Recorder> {
+    const recorder = new Recorder(largeReadings(2000, 1000))
+    await recorder.expectExact()
+    return recorder
+  }
+
+  it('rebuilds the view if the log still has every entry', async () => {
+    const recorder = new Recorder(firstDays(3))
+    await recorder.expectExact()
+    recorder.damageSnapshots()
+    await recorder.expectExact()
+  })
+
+  it('falls back to an older snapshot, and fails if none is usable', async () => {
+    const recorder = await recordLargeDay()
+    await recorder.expectExact() // Both snapshots are now at the end of the log.
+    recorder.damageSnapshots(1)
+    await recorder.expectExact()
+    recorder.damageSnapshots()
+    await recorder.expectError('No snapshot is usable')
+  })
+
+  it('fails without its snapshots, and continues once they are restored', async () => {
+    const recorder = await recordLargeDay()
+    cpSync(recorder.path('data/snapshots'), recorder.path('backup'), { recursive: true })
+    rmSync(recorder.path('data/snapshots'), { recursive: true })
+    await recorder.expectError('no longer has the entries that a new view needs')
+    cpSync(recorder.path('backup'), recorder.path('data/snapshots'), { recursive: true })
+    await recorder.expectExact()
+  })
+
+  it('fails without its log', async () => {
+    const recorder = await recordLargeDay()
+    rmSync(recorder.path('data/log'), { recursive: true })
+    await recorder.expectError('WAL_MISMATCH')
+  })
+})
+
+describe('the recorder, on a simulated disk', () => {
+  const readings = largeReadings(2400, 900_000)
+  const simulated: Edit[] = [
+    ['const SAVE_INTERVAL_MS', 'const { fileSystem, logger, console } = globalThis.machine\nconst SAVE_INTERVAL_MS'],
+    ['encoding: json', 'fileSystem, logger, encoding: json'],
+    ['/snapshots`)', '/snapshots`, { fileSystem })'],
+  ]
+  const seeds = Array.from({ length: IS_SOAK ? 30 : 3 }, (_, n) => n + 1)
+
+  it.each(seeds)('stays exact through power losses, with seed %i', async seed => {
+    expect(await new Recorder(readings, ...simulated).finishAfterPowerLosses(seed)).toBe(expectedOutput(readings))
+  })
+
+  it('counts readings twice without its producer', async () => {
+    const recorder = new Recorder(readings, ...simulated, NO_PRODUCER)
+    expect(await recorder.finishAfterPowerLosses(1)).not.toBe(expectedOutput(readings))
+  })
+})
