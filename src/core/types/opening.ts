@@ -35,6 +35,10 @@ export interface WalOptions {
    * Additional rotation conditions: an entry count, an age in milliseconds, or each value emitted by `trigger` (an RxJS
    * Observable or an AsyncIterable). Default: none.
    *
+   * A triggered rotation falls after the entries that the log has accepted. To place it at an exact entry, let an
+   * Observable emit from the `'data'` event of the stream that is piped into the log. Pause that stream first, because
+   * the listener would start it.
+   *
    * If the log is paused, it rotates when the pause ends. A trigger that throws fires no more, and is logged at `error`
    * unless it throws an `AbortError`. A stream or an iterator serves only one open, because `close()` ends it.
    */
@@ -52,7 +56,7 @@ export interface WalOptions {
         maxSegments?: number | undefined
         /**
          * The disk space for the log in bytes, at least 256 KiB. It covers the segments at their compressed size,
-         * preallocated space and index files.
+         * preallocated space and index files. A full log stops a piped source only once `highWaterMark` bytes wait in memory.
          *
          * The directory needs `reserveBytes`, 32 KiB of metadata and 8 KiB per consumer in addition. It can also exceed
          * the limit by the producer state, by the entry or batch that fills the log, and by the temporary copy of a segment
