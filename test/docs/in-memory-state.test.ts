@@ -13,7 +13,7 @@ type Posting = { id: string; words: string[] }
 interface SearchIndex {
   search(word: string): string[]
   add(id: string, text: string): Promise<unknown>
-  checkpoint(): Promise<void>
+  snapshot(): Promise<void>
   close(): Promise<void>
 }
 type App = SearchIndex & { wal: Wal<Posting> }
@@ -107,7 +107,7 @@ class Trial {
     if (random.chance(0.7)) disk.crashAt(disk.operations + 1 + random.below(70))
     for (let round = 0; round < 3 && !disk.crashed; round++) {
       const work = Array.from({ length: 4 }, () => this.#write(app, sync === 'always'))
-      if (random.chance(0.6)) work.push(turns(random.below(3)).then(app.checkpoint))
+      if (random.chance(0.6)) work.push(turns(random.below(3)).then(app.snapshot))
       await Promise.all(work.map(promise => promise.catch(this.#noteError)))
       if (!disk.crashed && wal.status === 'open' && random.chance(0.5)) this.#expectFold(app)
     }
@@ -164,14 +164,33 @@ it.each(seeds)('equals a fold of the log through 200 starts with faults (seed %i
   expect(trial.errorCodes).not.toContain('WAL_INVALID_OPTION')
 })
 
-it('needs no more space than three snapshots after a kill or power cut at any step of a checkpoint', async () => {
+it('never answers from inside an atomic batch, during its write or just after a start', async () => {
+  const BATCH_SIZE = 3000
+  const disk = new SimulatedFileSystem()
+  for (let start = 0; start < 3; start++) {
+    const app = await startIndex(disk)
+    const counts = new Set([app.search('tea').length])
+    const batch = Array.from({ length: BATCH_SIZE }, (_, n) => ({ id: `${start}-${n}`, words: ['tea'] }))
+    let isWriting = true
+    const written = app.wal.appendBatch(batch).finally(() => (isWriting = false))
+    while (isWriting) {
+      await turns(1)
+      counts.add(app.search('tea').length)
+    }
+    await written
+    expect([...counts]).toEqual([start * BATCH_SIZE, (start + 1) * BATCH_SIZE])
+    await app.close()
+  }
+})
+
+it('needs no more space than three snapshots after a kill or power cut at any step of a snapshot', async () => {
   const disk = new SimulatedFileSystem()
   const ids = Array.from({ length: 50 }, (_, n) => `${n}`.padEnd(4000))
   const snapshotBytes = ids.join().length
   async function work(app: App) {
     for (let round = 0; round < 2; round++) {
       await app.add('other', 'coffee')
-      await app.checkpoint()
+      await app.snapshot()
     }
     await app.close()
   }

@@ -26,13 +26,13 @@ beforeEach(() => {
 })
 afterEach(() => void vi.restoreAllMocks())
 
-/** Adds documents with consecutive ids, and takes a checkpoint after every tenth. */
+/** Adds documents with consecutive ids, and takes a snapshot after every tenth. */
 async function add(count: number) {
   const index = await example.openSearchIndex(directory)
   const first = index.search('tea').length + 1
   for (let id = first; id < first + count; id++) {
     await index.add(`${id}`, 'green tea')
-    if (id % 10 === 0) await index.checkpoint()
+    if (id % 10 === 0) await index.snapshot()
   }
   await index.close()
 }
@@ -52,7 +52,7 @@ const snapshots = () =>
     .sort()
     .map(name => join(directory, 'snapshots', name))
 
-it('keeps every acknowledged document of concurrent callers across kills during checkpoints', async () => {
+it('keeps every acknowledged document of concurrent callers across kills during snapshots', async () => {
   const workload = `
     const index = await openSearchIndex(process.argv[2])
     let next = index.search('tea').length + 1
@@ -64,7 +64,7 @@ it('keeps every acknowledged document of concurrent callers across kills during 
       }
     }
     for (let caller = 0; caller < 3; caller++) write()
-    for (;;) await index.checkpoint()`
+    for (;;) await index.snapshot()`
   const program = writeWorkload(compiled, SEARCH_INDEX, workload)
   for (let kill = 0; kill < 8; kill++) {
     const acknowledged = await runUntilKilled<number>(program, [directory], 30 + kill * 13)
@@ -89,7 +89,7 @@ it('does not open without a usable snapshot, and releases the log', async () => 
   await expect(countDocuments()).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
 })
 
-it('restores a copy of the log and then the snapshots across one checkpoint, and refuses it after two', async () => {
+it('restores a copy of the log and then the snapshots across one save, and refuses it after two', async () => {
   await add(35)
   for (const name of ['one', 'two']) {
     mkdirSync(join(root, name))

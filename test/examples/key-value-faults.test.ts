@@ -12,7 +12,7 @@ const filesOn = (disk: SimulatedFileSystem, folder: string, ending: string) =>
     .map(name => `/kv/${folder}/${name}`)
 
 describe('the key-value store', () => {
-  it('has every acknowledged change after a power cut at any step of a checkpoint', async () => {
+  it('has every acknowledged change after a power cut at any step of a snapshot', async () => {
     const [disk, changes] = [new SimulatedFileSystem(), new Changes(200)]
     const { store } = await open(disk)
     await changes.write(store, 3)
@@ -117,7 +117,7 @@ describe('the key-value store', () => {
     for (let round = 0; round < 6; round++) {
       await changes.write(store, 0.7)
       if (round === 5) await store.close()
-      // Between its prune and its save, a checkpoint has only one snapshot.
+      // Between its prune and its save, the store has only one snapshot.
       await until(() => filesOn(disk, 'snapshots', '.snapshot').length === 2)
       const [image, later] = [disk.killImage({ seed: 1 }), changes.fork()]
       damages[round % 3]!(image, filesOn(image, 'snapshots', '.snapshot').at(-1)!)
@@ -133,7 +133,7 @@ describe('the key-value store', () => {
     expect(disk.openFiles).toBe(0)
   })
 
-  it('closes twice at any step of a checkpoint, with more than a segment of changes in flight', async () => {
+  it('closes twice at any step of a snapshot, with more than a segment of changes in flight', async () => {
     let disk = new SimulatedFileSystem()
     const changes = new Changes()
     for (let step = 1; step <= 12; step++) {

@@ -81,7 +81,7 @@ export class Changes {
     if (errors.length > 0) await sleep(20)
   }
 
-  /** Writes in small groups, with time for checkpoints in between. */
+  /** Writes in small groups, with time for snapshots in between. */
   async write(store: Store, mebibytes: number, isDone = () => false): Promise<void> {
     const last = this.submitted + Math.round(mebibytes * PER_MIB)
     while (this.submitted < last && !isDone()) {

@@ -1,4 +1,4 @@
-// Kills 'durable-in-memory-state/key-value-store.ts' with SIGKILL at each step of a checkpoint, on the real file system.
+// Kills 'durable-in-memory-state/key-value-store.ts' with SIGKILL at each step of a snapshot, on the real file system.
 import { cpSync, readdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
@@ -10,7 +10,7 @@ import { Changes, changeAt, MIB, SOURCE } from './key-value-harness.js'
 
 const KEYS = 200
 
-/** A checkpoint begins with a listing of the snapshots. Its steps are all calls but those that store entries. */
+/** A snapshot begins with a listing of the older ones. Its steps are all calls but those that store entries. */
 const VICTIM = String.raw`
   import fs from 'node:fs'
   import { syncBuiltinESMExports } from 'node:module'
@@ -49,7 +49,7 @@ const VICTIM = String.raw`
     await Promise.all(changes.map(({ key, value }) => (value === undefined ? store.delete(key) : store.set(key, value))))
   }`
 
-it('has every acknowledged change after a kill at any step of a checkpoint, and frees its disk', async () => {
+it('has every acknowledged change after a kill at any step of a snapshot, and frees its disk', async () => {
   const cwd = writeProgram(SOURCE)
   writeFileSync(join(cwd, 'victim.mjs'), VICTIM)
   const root = workingDirectory()

@@ -40,6 +40,27 @@ describe('the key-value store', () => {
     await store.close()
   })
 
+  it('never answers from inside an atomic batch, during its write or just after a start', async () => {
+    const BATCH_SIZE = 3000
+    let disk = new SimulatedFileSystem()
+    for (let run = 0; run < 3; run++) {
+      const { store } = await open(disk)
+      const sizes = new Set([store.entries().length])
+      // The batch is larger than a segment, and than a chunk of a replay.
+      const batch = range(1, BATCH_SIZE).map(n => ({ key: `${run}-${n}`, value: 'x'.repeat(500) }))
+      let isWriting = true
+      const written = store.wal.appendBatch(batch).finally(() => (isWriting = false))
+      while (isWriting) {
+        await turns(1)
+        sizes.add(store.entries().length)
+      }
+      await written
+      expect([...sizes]).toEqual([run * BATCH_SIZE, (run + 1) * BATCH_SIZE])
+      disk = disk.killImage({ seed: run })
+      await store.close()
+    }
+  })
+
   it('has one writer, commits what is pending at close(), and refuses later changes', async () => {
     const [disk, changes] = [new SimulatedFileSystem(), new Changes()]
     const { store, errors } = await open(disk)
@@ -177,6 +198,7 @@ describe('the order book of the guide', () => {
       )
       source = replaced(source, new RegExp(`^${patterns.join('')}`, 'm'), `${linesWithout('-').join('\n')}\n`)
     }
+    expect(source).toContain('<T>')
     return source.replaceAll('<T>', '')
   }
 
