@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { readCheckpoint } from '../../src/consumers/checkpoints/checkpoint-file.js'
+import { readCheckpoint } from '../../src/checkpoints/checkpoint-file.js'
 import { formatPosition, lossAt, parsePosition, positionAt } from '../../src/core/position.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { TwoSlotFile } from '../../src/file-system/two-slot-file.js'

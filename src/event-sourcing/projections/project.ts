@@ -1,4 +1,4 @@
-import { checkName } from '../../consumers/checkpoints/name.js'
+import { checkName } from '../../consumers/arguments.js'
 import type { ReadableWal } from '../../core/types/log.js'
 import { checkArgument, checkOptions, objectWith } from '../../core/validate.js'
 import { keepView } from './keep-view.js'

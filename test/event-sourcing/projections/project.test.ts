@@ -1,7 +1,7 @@
 import { once } from 'node:events'
 import { pipeline } from 'node:stream/promises'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import { CheckpointDirectory } from '../../../src/consumers/checkpoints/checkpoint-directory.js'
+import { CheckpointDirectory } from '../../../src/checkpoints/checkpoint-directory.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { followWal, health, type ProjectOptions, project, text, type Wal, WalError } from '../../../src/index.js'

@@ -41,7 +41,7 @@ export const INVARIANTS: readonly Mutant[] = [
   },
   {
     name: 'a checkpoint may exceed the durable index',
-    file: 'src/consumers/checkpoints/checkpoint.ts',
+    file: 'src/consumers/state/checkpoint.ts',
     from: 'if (!this.#isAhead(position)) return',
     to: 'return',
     suites,

@@ -1,5 +1,5 @@
 import { isDeepStrictEqual } from 'node:util'
-import { readCheckpoint } from '../../../../src/consumers/checkpoints/checkpoint-file.js'
+import { readCheckpoint } from '../../../../src/checkpoints/checkpoint-file.js'
 import { SimulatedFileSystem } from '../../../../src/extensions/testing/simulated.js'
 import type { SimulatedOperation } from '../../../../src/extensions/testing/simulation/operation.js'
 import type { Wal } from '../../../../src/index.js'

@@ -1,14 +1,12 @@
+import { hintUpTo, withHint } from '../../checkpoints/hint.js'
+import { foreignCheckpointError } from '../../checkpoints/status.js'
 import type { CheckpointStore, LogHistory, LogReader, Position, StoredFailure } from '../../core/backend.js'
 import { isRemoteStore, type RemoteCheckpointStore } from '../../core/backend.js'
 import { settledIndex } from '../../core/capabilities.js'
-import { describeError, invariantViolation, isError, logClosed, WalError } from '../../core/errors.js'
-import { ifCopied, lossAt, positionAt } from '../../core/position.js'
-import type { ConsumerInfo } from '../../core/types/consumers.js'
-import { show } from '../../core/validate.js'
+import { invariantViolation, logClosed, WalError } from '../../core/errors.js'
+import { lossAt, positionAt } from '../../core/position.js'
 import { abortable } from '../../util/abort.js'
 import type { Clock } from '../../util/clock.js'
-import { defineFields } from '../../util/define-fields.js'
-import { hintUpTo, withHint } from './hint.js'
 
 export interface CheckpointConfig {
   log: LogReader<unknown>
@@ -568,43 +566,4 @@ export class Checkpoint {
     const isUnsynced = isAccepted && position.index > settledIndex(log)
     return isUnsynced && (isUncommitted(position) || lossAt(position, history.epochs) === undefined)
   }
-}
-
-/** `index` is given if the consumer is about to resume from that checkpoint. */
-export function foreignCheckpointError(location: string, index?: number): WalError {
-  const message = `The checkpoint in ${location} belongs to another log. Use another consumer name, or call seek() to choose where the consumer resumes.`
-  if (index === undefined) return new WalError('WAL_MISMATCH', message)
-  const ifRepaired = `If this log is a repair of that one, continue after entry ${index}, or after the last entry that the repair kept if that is earlier.`
-  return new WalError('WAL_MISMATCH', `${message} ${ifCopied(index)} ${ifRepaired}`)
-}
-
-const MESSAGE_LENGTH = 500
-
-/** Reduces a thrown value to strings that fit a checkpoint slot even if JSON escapes every character. */
-export function summarizeError(error: unknown): StoredFailure['error'] {
-  const shorten = (text: unknown, length: number) => String(text).slice(0, length).toWellFormed()
-  const { code, message } = Object(error)
-  const hasText = typeof error === 'string' || typeof message === 'string'
-  const text = hasText ? describeError(error, MESSAGE_LENGTH) : show(error)
-  return {
-    name: isError(error) ? shorten(error.name, 60) : 'Error',
-    message: shorten(text, MESSAGE_LENGTH),
-    ...(typeof code === 'string' && { code: shorten(code, 60) }),
-  }
-}
-
-export type ConsumerStatus = Pick<ConsumerInfo, 'state' | 'error' | 'since' | 'failedIndex'>
-
-/** The keys that were retrying when a checkpoint was stored. The hint has only the indexes of their entries. */
-export function storedRetries(position: Position | undefined): Pick<ConsumerInfo, 'retryingKeys' | 'retries'> {
-  const indexes = position?.hint?.retrying.toSorted((a, b) => a - b) ?? []
-  return indexes.length === 0 ? {} : { retryingKeys: indexes.length, retries: indexes.map(index => ({ index })) }
-}
-
-export function stoppedStatus({ error, since, index }: StoredFailure): ConsumerStatus {
-  // The original stack is not stored, and one that points here would mislead.
-  const { message, ...fields } = error
-  const revived = defineFields(new Error(message), fields)
-  revived.stack = `${error.name}: ${message}`
-  return { state: 'stopped', error: revived, since, ...(index !== undefined && { failedIndex: index }) }
 }

@@ -1,12 +1,12 @@
-import type { ConsumerInfo } from '../../core/types/consumers.js'
-import type { Finding, SegmentInfo } from '../../core/types/reports.js'
-import { isMissing } from '../../file-system/errno.js'
-import { assertNotLinkedSync } from '../../file-system/linked-directory.js'
-import type { FileSystem } from '../../file-system/types.js'
-import { foreignCheckpointError, stoppedStatus, storedRetries } from './checkpoint.js'
+import type { ConsumerInfo } from '../core/types/consumers.js'
+import type { Finding, SegmentInfo } from '../core/types/reports.js'
+import { isMissing } from '../file-system/errno.js'
+import { assertNotLinkedSync } from '../file-system/linked-directory.js'
+import type { FileSystem } from '../file-system/types.js'
 import { listConsumers } from './checkpoint-directory.js'
 import { readCheckpoint } from './checkpoint-file.js'
 import { isConsumerName } from './name.js'
+import { foreignCheckpointError, stoppedStatus, storedRetries } from './status.js'
 
 interface InspectedLog {
   firstIndex: number

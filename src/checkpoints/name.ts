@@ -1,13 +1,5 @@
-import { WalError } from '../../core/errors.js'
-import type { ConsumerWaitOptions } from '../../core/types/consumers.js'
-import {
-  CONSUMER_NAME,
-  checkArgument,
-  checkOptions,
-  invalidOption,
-  type OptionRule,
-  rules,
-} from '../../core/validate.js'
+import type { WalError } from '../core/errors.js'
+import { CONSUMER_NAME, invalidOption } from '../core/validate.js'
 
 export function isConsumerName(name: string): boolean {
   return CONSUMER_NAME.test(name)
@@ -33,16 +25,6 @@ export function isCheckpointName(name: string): boolean {
   return isConsumerName(viewOfStart(name) ?? name)
 }
 
-const nameRule: OptionRule = {
-  must: 'be 1 to 128 characters from A-Z a-z 0-9 . _ - and not start with a dot',
-  isType: value => typeof value === 'string',
-  isValid: value => isConsumerName(value as string),
-}
-
-export function checkName(call: string, name: string): void {
-  checkArgument(call, 'name', name, nameRule)
-}
-
 /**
  * Finds the file that `name` resolves to on a case-insensitive file system (exFAT, NTFS, APFS, ext4 with casefold).
  * Meaningful only if the path exists.
@@ -57,19 +39,4 @@ export function caseConflictError(name: string, conflict: string, directory: str
   return invalidOption(
     `Consumer '${name}' would share a checkpoint with consumer '${conflict}', because ${directory} is on a case-insensitive file system. Choose another name`,
   )
-}
-
-/** Validates a call of `AppendableWal.waitForProcessed`. */
-export function checkProcessedWait(name: string, index: number, options: Omit<ConsumerWaitOptions, 'ref'>): void {
-  checkName('waitForProcessed()', name)
-  checkArgument('waitForProcessed()', 'index', index, rules.index)
-  checkOptions('waitForProcessed()', options, { timeoutMs: rules.timeout, signal: rules.signal })
-  options.signal?.throwIfAborted()
-}
-
-export function processedTimeout(name: string, index: number, timeoutMs: number, exists: boolean): WalError {
-  const problem = `Consumer '${name}' did not reach index ${index} within ${timeoutMs} ms.`
-  const advice =
-    ' No such consumer exists: none with this name is open here or has a checkpoint in the log. Compare the name with wal.consumers().'
-  return new WalError('WAL_TIMEOUT', exists ? problem : problem + advice, { index })
 }

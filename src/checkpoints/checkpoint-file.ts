@@ -1,23 +1,23 @@
 import { basename, dirname } from 'node:path'
-import type { CheckpointRecord, Position, StoredCheckpoint, StoredFailure } from '../../core/backend.js'
-import { WalError } from '../../core/errors.js'
-import { ignoreMissing, isNoSpaceToWrite } from '../../file-system/errno.js'
-import { ioError, withIoErrors } from '../../file-system/io-error.js'
-import { renameFile } from '../../file-system/rename.js'
-import { prepareDirectorySync, syncDirectory } from '../../file-system/sync-directory.js'
-import { makeDirectory } from '../../file-system/sync-parent.js'
+import type { CheckpointRecord, Position, StoredCheckpoint, StoredFailure } from '../core/backend.js'
+import { WalError } from '../core/errors.js'
+import { ignoreMissing, isNoSpaceToWrite } from '../file-system/errno.js'
+import { ioError, withIoErrors } from '../file-system/io-error.js'
+import { renameFile } from '../file-system/rename.js'
+import { prepareDirectorySync, syncDirectory } from '../file-system/sync-directory.js'
+import { makeDirectory } from '../file-system/sync-parent.js'
 import {
   isHardLinked,
   type SlotContent,
   TWO_SLOT_PAYLOAD_MAX_BYTES,
   TwoSlotFile,
-} from '../../file-system/two-slot-file.js'
-import type { FileSystem } from '../../file-system/types.js'
-import { closingOnError } from '../../util/promises.js'
-import { parseJson } from '../../util/shape.js'
-import { foreignCheckpointError } from './checkpoint.js'
+} from '../file-system/two-slot-file.js'
+import type { FileSystem } from '../file-system/types.js'
+import { closingOnError } from '../util/promises.js'
+import { parseJson } from '../util/shape.js'
 import { decodeHint, encodeHint } from './hint.js'
 import { caseConflictError, findCaseConflict } from './name.js'
+import { foreignCheckpointError } from './status.js'
 
 const MAGIC = 'WALRUSCP'
 
