@@ -1,4 +1,4 @@
-import { corruptionReasons } from '../../../../src/api/health.js'
+import { health } from '../../../../src/api/health.js'
 import { WalError } from '../../../../src/core/errors.js'
 import type { WalFollower } from '../../../../src/core/types/log.js'
 import type { Finding } from '../../../../src/core/types/reports.js'
@@ -35,7 +35,11 @@ export async function checkDirectory(files: Files, known: ReadonlySet<string>): 
   const opened = await attempt('openWal', async () => {
     const wal = await openAt(DIRECTORY, own)
     firstIndex = wal.firstIndex
-    return readAll(wal, known, () => (isReported = corruptionReasons(wal).length > 0))
+    return readAll(
+      wal,
+      known,
+      () => (isReported = health(wal).reasons.some(reason => reason.includes('has met corruption'))),
+    )
   })
   await attempt('followWal', async () => readFollower(await disk(), known))
   await attempt('inspectWal', async () => void (await inspectWal(DIRECTORY, { fileSystem: await disk() })))
