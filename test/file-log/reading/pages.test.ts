@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { health } from '../../../src/index.js'
 import { openLog } from '../../helpers/open-log.js'
 import { WatchedReads } from '../../helpers/watched-reads.js'
 
@@ -11,7 +12,7 @@ async function fill(fs: SimulatedFileSystem, text: string): Promise<string> {
   return wal.segments().at(-2)!.path
 }
 
-test('a page reads nothing ahead, and a reverse one decodes only its entries', async () => {
+test('a page reads nothing ahead, and the newest entry is decoded alone', async () => {
   const fs = new SimulatedFileSystem()
   await fill(fs, 'entry')
   const watched = new WatchedReads(fs)
@@ -26,17 +27,31 @@ test('a page reads nothing ahead, and a reverse one decodes only its entries', a
   expect(await wal.replay({ reverse: true, limit: 1 }).toArray()).toMatchObject([{ index: 300, data: 1 }])
 })
 
-test('a page reports a block from a diverged copy, although each of its entries is valid', async () => {
+/** Opens a log with bytes from a diverged copy, from inside entry `index` on. Each stale entry has a valid checksum. */
+async function openWithStaleBytes(index: number, length: number) {
   const fs = new SimulatedFileSystem()
   await (await openLog(fs)).close()
   const copy = fs.killImage({ seed: 0 })
   const path = await fill(fs, 'fresh')
   const bytes = fs.contents(path)
   const stale = copy.contents(await fill(copy, 'stale'))
-  const start = stale.indexOf('stale', bytes.length >> 1) + 100
-  stale.copy(bytes, start, start, start + 4096)
+  const start = [...stale.toString('latin1').matchAll(/stale/g)][index - 1]!.index + 100
+  stale.copy(bytes, start, start, start + length)
   fs.place(path, bytes)
+  return openLog(fs)
+}
 
-  await using wal = await openLog(fs)
-  await expect(wal.replay({ from: 140, limit: 20 }).toArray()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
+test.each([4096, 65_536])('paging reports %i stale bytes, and returns no stale entry', async length => {
+  await using wal = await openWithStaleBytes(151, length)
+  async function readPages() {
+    for (let from = 1; from <= wal.lastIndex; from += 20)
+      for await (const { data } of wal.replay({ from, limit: 20 })) expect(data).toContain('fresh')
+  }
+  await expect(readPages()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
+})
+
+test.each([160, 300])('a reverse page that starts at entry %i notices stale bytes', async to => {
+  await using wal = await openWithStaleBytes(to - 9, 4096)
+  await Promise.allSettled([wal.replay({ reverse: true, to, limit: 20 }).toArray()])
+  expect(health(wal).ok).toBe(false)
 })
