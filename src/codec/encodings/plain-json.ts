@@ -1,7 +1,7 @@
 /*
  * Recognizes everyday JSON without building its value, which is many times faster than JSON.parse().
  *
- * Plain JSON is an object or array on one line. That leaves out whatever is rare: indentation, deep nesting and long
+ * Plain JSON is an object or array on one line. That leaves out whatever is rare: indentation, deep nesting and very long
  * texts, and everything in a process without WebAssembly. Callers pass such text to JSON.parse(), so leaving out more is
  * always safe. Accepting more is not. The tests compare `checkJson` of wasm/codec.assemblyscript with JSON.parse().
  */
@@ -27,13 +27,8 @@ export function stageJson(bytes: Buffer, from: number, to: number): void {
 export function jsonChecker(bytes: Buffer): JsonChecker {
   let [start, end, copy] = [0, 0, -1]
   return (from, to) => {
-    if (wasmCodec === undefined || to - from >= wasmCodec.stage.bytes.length) return 'other'
-    if (to - from > JSON_BYTES) {
-      // Every blocking read overwrites this larger buffer too, so nothing keeps data in it.
-      const { bytes: staged, address } = wasmCodec.stage
-      staged[bytes.copy(staged, 0, from, to)] = 0
-      return VERDICTS[wasmCodec.checkJson(address, address + to - from)]!
-    }
+    if (wasmCodec === undefined) return 'other'
+    if (to - from > JSON_BYTES) return checkLongJson(bytes.subarray(from, to))
     if (copy !== copies || from < start || to > end) {
       start = from
       end = Math.min(bytes.length, from + JSON_BYTES)
@@ -43,6 +38,14 @@ export function jsonChecker(bytes: Buffer): JsonChecker {
     const base = wasmCodec.json.address - start
     return VERDICTS[wasmCodec.checkJson(base + from, base + to)]!
   }
+}
+
+/** Borrows the larger buffer of scans. Every blocking read overwrites it too, so nothing keeps data in it. */
+function checkLongJson(text: Buffer): ReturnType<JsonChecker> {
+  const { bytes: staged, address } = wasmCodec!.stage
+  if (text.length >= staged.length) return 'other'
+  staged[text.copy(staged)] = 0
+  return VERDICTS[wasmCodec!.checkJson(address, address + text.length)]!
 }
 
 /** Whether the text is plain JSON, with any numbers. False means that the caller has to ask JSON.parse(). */
