@@ -41,6 +41,9 @@ export interface WalOptions {
    *
    * If the log is paused, it rotates when the pause ends. A trigger that throws fires no more, and is logged at `error`
    * unless it throws an `AbortError`. A stream or an iterator serves only one open, because `close()` ends it.
+   *
+   * If no segment can be created, as on a full disk, each write tries again first. If that fails too but the write fits
+   * into the old segment, it is stored there, and a warning is logged.
    */
   rotation?:
     | {
