@@ -1,0 +1,196 @@
+// Runs the recipe for a projection in a second process. Each of its two warnings has a control that loses entries.
+import { join } from 'node:path'
+import { expect, it, onTestFinished } from 'vitest'
+import { json, openWal, snapshotStore } from 'walrus-wal'
+import { startProgram } from '../helpers/program.js'
+import { replaceOnce } from '../helpers/replace.js'
+import { recipeCode, sample, writeProgram } from './programs.js'
+
+const recipe = recipeCode('projection-in-a-second-process')
+
+/** Fewer than 250 of these sales fill the log. */
+const SETUP = `
+  import { once } from 'node:events'
+  import fs from 'node:fs'
+  import { setTimeout as sleep } from 'node:timers/promises'
+  const retention = { maxBytes: 256 * 1024, holdForConsumers: ['takings'] }
+  const options = { encoding: json(), retention, highWaterMark: 16384, segmentMaxBytes: 32768 }
+  const sales = (count, cents) => Array(count).fill({ cents, note: 'x'.repeat(1000) })
+
+  async function until(condition) {
+    while (!condition()) await sleep(10)
+  }
+
+  async function startProjection() {
+    const follower = await followWal(LOG_DIRECTORY, { encoding: json(), waitForLog: true })
+    const { view, projection } = await loadProjection(follower)
+    return { view, follower, subscription: projection.subscribe() }
+  }`
+
+async function run(code: string, workload: string) {
+  const cwd = writeProgram(`${code}${SETUP}${workload}\nprocess.exit()`)
+  const program = startProgram(cwd, '--no-warnings', 'main.mjs')
+  expect(await program.ended, program.stderr).toBe(0)
+  return program
+}
+
+it('stays exact if the writer is killed, and the projection between saving and publishing', async () => {
+  const publish = 'await publishPosition(position)'
+  const cwd = writeProgram(`${replaceOnce(recipe, publish, `reach(view.lastIndex); ${publish}`)}${SETUP}
+    const [role, killAt] = process.argv.slice(2)
+    const reach = index => index >= Number(killAt) && process.kill(process.pid, 'SIGKILL')
+    if (role === 'writer') {
+      const wal = await openWal(LOG_DIRECTORY, options)
+      wal.on('commit', ({ lastIndex }) => reach(lastIndex)).once('pause', () => console.log('full'))
+      const hold = wal.consumer('takings')
+      const following = followPosition(hold).subscribe()
+      await pipeline(sales(1500, 3), wal.writable({ producer: { id: 'sales' } }))
+      await hold.waitForCaughtUp()
+      following.unsubscribe()
+      await wal.close()
+    } else {
+      const { view } = await startProjection()
+      await until(() => view.lastIndex === 1500)
+      console.log(String(view.cents))
+    }`)
+
+  async function restartAfterKills(role: string, indexes: number[]) {
+    for (const index of indexes) {
+      const program = startProgram(cwd, 'main.mjs', role, `${index}`)
+      expect(await program.ended, program.stderr).toBe('SIGKILL')
+    }
+    return startProgram(cwd, 'main.mjs', role)
+  }
+
+  const alone = startProgram(cwd, 'main.mjs', 'writer')
+  await expect.poll(() => alone.stdout).toBe('full\n')
+  await alone.kill()
+
+  const [writer, projection] = await Promise.all([
+    restartAfterKills('writer', [300, 600, 900, 1200]),
+    restartAfterKills('projection', [150, 450, 750, 1500]),
+  ])
+  expect(await writer.ended, writer.stderr).toBe(0)
+  await expect.poll(() => projection.stdout).toBe('4500\n')
+})
+
+/** The log returns to entry 20 and fills up with other sales. The stopped projection's file still names entry 100. */
+const RESTORE = `
+  let wal = await openWal(LOG_DIRECTORY, options)
+  await pipeline(sales(20, 1), wal.writable())
+  await wal.backup('backup')
+  await pipeline(sales(80, 1), wal.writable())
+  await snapshotStore(SNAPSHOT_DIRECTORY).save(wal, 100, { lastIndex: 100, cents: 100 })
+  await loadProjection(wal)
+  await wal.close()
+  fs.rmSync(LOG_DIRECTORY, { recursive: true })
+  fs.renameSync('backup', LOG_DIRECTORY)
+
+  wal = await openWal(LOG_DIRECTORY, options)
+  const writing = pipeline(sales(380, 10), wal.writable())
+  await once(wal, 'pause')
+  const hold = wal.consumer('takings')
+  let polls = 0
+  followPosition(hold).subscribe(() => polls++)
+  await until(() => polls >= 3)`
+
+it('refuses a position that a restore has removed, reports that once, and rebuilds the view', async () => {
+  const { stdout, stderr } = await run(
+    recipe,
+    `${RESTORE}
+    const { view } = await startProjection()
+    await writing
+    await hold.waitForCaughtUp()
+    console.log(String(view.cents))`,
+  )
+  expect(stdout).toBe('3820\n')
+  expect(stderr.match(/cannot move the hold/g)).toHaveLength(1)
+})
+
+it('loses entries after that restore if it passes an index', async () => {
+  const { stdout } = await run(
+    replaceOnce(recipe, 'hold.seek({ position })', 'hold.checkpoint(100)'),
+    `${RESTORE}
+    await until(() => wal.firstIndex > 21)
+    await startProjection().catch(error => console.log(error.code))`,
+  )
+  expect(stdout).toBe('WAL_TRUNCATED\n')
+})
+
+it('releases no unsaved entry for a cut or zeroed file, and follows the next position', async () => {
+  const { stdout } = await run(
+    replaceOnce(recipe, 'POLL_INTERVAL_MS = 100', 'POLL_INTERVAL_MS = 1'),
+    `
+    import { firstValueFrom } from 'rxjs'
+    const wal = await openWal(LOG_DIRECTORY, options)
+    await pipeline(sales(130, 1), wal.writable())
+    const hold = wal.consumer('takings')
+    const polls = followPosition(hold)
+    const { position } = await snapshotStore(SNAPSHOT_DIRECTORY).save(wal, 123, {})
+    for (let length = 0; length <= position.length; length++) {
+      const cut = position.slice(0, length)
+      for (const content of [cut, cut.padEnd(position.length, '\\0')]) {
+        await publishPosition(content)
+        await firstValueFrom(polls)
+        if (hold.checkpointIndex > 123) throw new Error(content)
+      }
+    }
+    console.log(String(hold.checkpointIndex))`,
+  )
+  expect(stdout).toBe('123\n')
+})
+
+it.each([
+  { writer: 'reads the position file', source: 'await readPosition()', outcome: 'kept' },
+  { writer: 'loads the snapshots', source: '(await storeOn(fileSystem).load(wal))?.position', outcome: 'lost' },
+])('has $outcome its entries at a power loss during a save, if the writer $writer', async ({ source, outcome }) => {
+  const simulated = replaceOnce(recipe, 'snapshotStore<View>(SNAPSHOT_DIRECTORY)', 'storeOn(fileSystem)')
+  const { stdout } = await run(
+    replaceOnce(simulated, 'await readPosition()', source),
+    `
+    import { SimulatedFileSystem } from 'walrus-wal/testing'
+    const fileSystem = new SimulatedFileSystem()
+    const storeOn = fileSystem => snapshotStore('/snapshots', { fileSystem })
+    fs.mkdirSync(SNAPSHOT_DIRECTORY, { recursive: true }) // The position file stays on the real disk.
+    const wal = await openWal('/log', { ...options, fileSystem })
+    pipeline(sales(300, 1), wal.writable())
+    await once(wal, 'pause')
+    const follower = await followWal('/log', { encoding: json(), fileSystem })
+    await follower.catchUp()
+    const { projection } = await loadProjection(follower)
+
+    // The next snapshot gets its name, but the fsync of its directory never finishes.
+    let isStuck = false
+    fileSystem.slow = ({ kind, path }) => {
+      if (!/sync/i.test(kind) || path !== '/snapshots') return
+      isStuck = true
+      return new Promise(() => {})
+    }
+    projection.subscribe()
+    await until(() => isStuck)
+    const hold = wal.consumer('takings')
+    let polls = 0
+    followPosition(hold).subscribe(() => polls++)
+    await until(() => polls > 0)
+    await wal.truncateBefore(wal.committedIndex, { keepHeld: true }) // What retention would do, without its delay.
+
+    const image = fileSystem.crashImage({ seed: 0 })
+    const recovered = await openWal('/log', { ...options, fileSystem: image })
+    console.log(await storeOn(image).load(recovered).then(() => 'kept', error => error.code))`,
+  )
+  expect(stdout).toBe(outcome === 'kept' ? 'kept\n' : 'WAL_TRUNCATED\n')
+})
+
+it("resumes the guide's projection on a follower from its snapshot after a kill", async () => {
+  const code = sample('guides/projections.md', 'sales-snapshots')
+  const cwd = writeProgram(replaceOnce(code, 'auditTime(10_000)', 'auditTime(10)'))
+  const wal = await openWal(join(cwd, 'projected-sales'), { encoding: json() })
+  onTestFinished(() => wal.close())
+  const snapshots = snapshotStore(join(cwd, 'sales-snapshots'))
+  for (const total of [2, 4]) {
+    const program = startProgram(cwd, 'main.mjs')
+    const index = await wal.append({ item: 'tea', quantity: 2 })
+    await expect.poll(() => snapshots.load(wal)).toMatchObject({ index, state: new Map([['tea', total]]) })
+    await program.kill()
+  }
+})

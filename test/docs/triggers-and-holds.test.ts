@@ -1,0 +1,128 @@
+// Checks what the guides say about the place of a triggered rotation, and about holding a log at a snapshot.
+import { once } from 'node:events'
+import { PassThrough, Readable, Transform } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import { distinctUntilChanged, fromEvent, type Observable, Subject } from 'rxjs'
+import { describe, expect, it } from 'vitest'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
+import { json, openWal, snapshotStore } from '../../src/index.js'
+import { closeAfterEach } from '../helpers/open-log.js'
+import { turns, walError } from '../helpers/waiting.js'
+
+const track = closeAfterEach()
+
+describe('a triggered rotation under backpressure', () => {
+  type Row = { day: number; hour: number; text: string }
+  /** The stages come before the log's write stream. */
+  type Setup = { trigger: Observable<unknown> | Readable; stages: unknown[] }
+
+  const rows = Array.from({ length: 96 }, (_, n) => ({ day: Math.floor(n / 24), hour: n % 24, text: 'x'.repeat(100) }))
+  const DAY_STARTS = [1, 25, 49, 73]
+
+  const through = () => new PassThrough({ objectMode: true })
+  const daysOf = (stream: Readable) => fromEvent(stream, 'data', (row: Row) => row.day).pipe(distinctUntilChanged())
+
+  const generator = (fire: () => void) =>
+    async function* (source: AsyncIterable<Row>) {
+      for await (const row of source) {
+        if (row.hour === 0) fire()
+        yield row
+      }
+    }
+
+  const transform = (fire: () => void) =>
+    new Transform({
+      objectMode: true,
+      transform(row: Row, _, done) {
+        if (row.hour === 0) fire()
+        done(null, row)
+      },
+    })
+
+  function bySubject(stage: (fire: () => void) => unknown): Setup {
+    const trigger = new Subject<void>()
+    return { trigger, stages: [Readable.from(rows), stage(() => trigger.next())] }
+  }
+
+  function byDataEvent(...laterStages: Transform[]): Setup {
+    const source = Readable.from(rows).pause()
+    return { trigger: daysOf(source), stages: [source, ...laterStages] }
+  }
+
+  function byReadable(wrap: (events: Readable) => Setup['trigger']): Setup {
+    const events = through()
+    return { trigger: wrap(events), stages: [rows, generator(() => events.write('new day'))] }
+  }
+
+  async function open(trigger: Setup['trigger']) {
+    const fileSystem = new SimulatedFileSystem()
+    return track(await openWal('/log', { fileSystem, encoding: json(), rotation: { trigger }, highWaterMark: 1024 }))
+  }
+
+  async function segmentStarts({ trigger, stages }: Setup): Promise<number[]> {
+    const wal = await open(trigger)
+    await turns()
+    await pipeline([...stages, wal.writable()] as NodeJS.ReadWriteStream[])
+    expect(wal.lastIndex).toBe(rows.length)
+    return wal.segments().map(segment => segment.firstIndex)
+  }
+
+  it.each([
+    ["the 'data' event of the last stream", () => byDataEvent()],
+    ['a generator that is the last stage', () => bySubject(generator)],
+    ['a Readable inside fromEvent()', () => byReadable(events => fromEvent(events, 'data'))],
+  ])('is exact from %s', async (_, setup) => {
+    expect(await segmentStarts(setup())).toEqual(DAY_STARTS)
+  })
+
+  it.each([
+    ["the 'data' event of an earlier stream", () => byDataEvent(through())],
+    ['a Transform', () => bySubject(transform)],
+  ])('is early from %s', async (_, setup) => {
+    const [, second] = await segmentStarts(setup())
+    expect(second).toBeLessThan(DAY_STARTS[1]!)
+  })
+
+  it('is not exact if the trigger is a Readable', async () => {
+    expect(await segmentStarts(byReadable(events => events))).not.toEqual(DAY_STARTS)
+  })
+
+  it.each([
+    { isPaused: true, stored: 2 },
+    { isPaused: false, stored: 1 },
+  ])('stores $stored of 2 rows if the source has isPaused: $isPaused', async ({ isPaused, stored }) => {
+    const source = through()
+    if (isPaused) source.pause()
+    source.write(rows[0])
+    const wal = await open(daysOf(source))
+    await turns()
+
+    const piping = pipeline(source, wal.writable())
+    source.end(rows[1])
+    await piping
+    expect(wal.lastIndex).toBe(stored)
+  })
+})
+
+describe('a log that has filled up between two snapshots', () => {
+  it('stays full with its hold at retainFrom, and resumes at the position of the newest snapshot', async () => {
+    const fileSystem = new SimulatedFileSystem()
+    const retention = { maxBytes: 256 * 1024, holdForConsumers: ['view'] }
+    const wal = track(await openWal('/log', { fileSystem, encoding: json(), retention }))
+    const hold = wal.consumer('view')
+    const snapshots = snapshotStore('/snapshots', { fileSystem })
+    await snapshots.save(wal, 0, 'empty')
+    const importing = pipeline(Array(200).fill('x'.repeat(1000)), wal.writable())
+    await once(wal, 'pause')
+
+    const { position } = await snapshots.save(wal, wal.committedIndex, 'complete')
+    const { retainFrom } = await snapshots.prune(wal)
+    await hold.seek(retainFrom)
+    expect(hold.checkpointIndex).toBe(0)
+    await walError(wal.append('more'), 'WAL_NO_SPACE')
+
+    await hold.seek({ position })
+    await importing
+    expect(wal.committedIndex).toBe(200)
+  })
+})
