@@ -7,6 +7,7 @@ import { requests } from './requests/application.js'
 import { type Application, Run, type RunOptions, type Scenario } from './run.js'
 import { snapshots } from './snapshots/application.js'
 import { sweep } from './sweep/application.js'
+import { tails } from './tails/application.js'
 import { replaceFeedScheduler } from './world/feeds.js'
 
 const APPLICATIONS: Record<string, Application<object>> = {
@@ -17,6 +18,7 @@ const APPLICATIONS: Record<string, Application<object>> = {
   projection,
   requests,
   sweep,
+  tails,
 }
 
 export function applicationOf(name: string): Application<object> {
