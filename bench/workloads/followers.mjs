@@ -1,4 +1,5 @@
-// A tail in another process, against a hand-written one on fs.watch().
+// A tail in another process, against a hand-written one on fs.watch(), and many tails of one follower.
+import assert from 'node:assert/strict'
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
 import { closeSync, constants, openSync, writeSync } from 'node:fs'
@@ -10,6 +11,7 @@ import { median, payloads, times } from '../lib/data.mjs'
 const COMMITS = 200
 /** Fewer, because each is followed by a pause. */
 const QUIET_COMMITS = 60
+const TAILS = 2000
 const PREALLOCATED_BYTES = 8 * 2 ** 20
 
 async function logWriter({ walrus, directory, after }) {
@@ -66,6 +68,24 @@ function contenders({ pauseMs, perCommit, commits = COMMITS }, pick) {
   return { 'walrus-wal': contender(false), '`fs.watch()` by hand': contender(true) }
 }
 
+/** Each step appends an entry and waits until every tail has it. The writer runs in the same process. */
+const manyTails = isOnFollower => async context => {
+  const { walrus, directory, after } = context
+  const wal = await walrus.openWal(directory, { encoding: walrus.json() })
+  after(() => wal.close())
+  const log = isOnFollower ? await walrus.followWal(directory, { encoding: walrus.json() }) : wal
+  after(() => log.close())
+  const tails = times(context.scaled(TAILS), () => log.tail())
+
+  return async () => {
+    const data = payloads.json(wal.lastIndex)
+    const received = Promise.all(tails.map(tail => tail.next()))
+    await wal.append(data)
+    for (const { value } of await received) assert.equal(value.data.id, data.id)
+    return tails.length
+  }
+}
+
 export const followers = [
   {
     name: 'follower-latency',
@@ -86,5 +106,11 @@ export const followers = [
     unit: 'ms CPU',
     target: 4.8,
     contenders: contenders({ pauseMs: 3, perCommit: 10 }, ({ cpuMs }) => cpuMs / COMMITS),
+  },
+  {
+    name: 'follower-tails',
+    title: 'An entry for one of 2,000 tails of a follower',
+    unit: 'µs CPU',
+    contenders: { 'walrus-wal': manyTails(true), 'Tails of the writer': manyTails(false) },
   },
 ]

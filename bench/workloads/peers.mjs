@@ -13,6 +13,7 @@ import { loadFlights } from '../lib/records.mjs'
 import { stores } from '../lib/stores.mjs'
 import { commandContender, histories } from './commands.mjs'
 import { lineJobs } from './lines.mjs'
+import { newestEntry } from './newest-entry.mjs'
 import { programJobs } from './programs.mjs'
 import { serviceJob } from './service.mjs'
 import { serviceMemory } from './service-memory.mjs'
@@ -291,6 +292,7 @@ export const peers = [
   { name: 'pipeline-bytes', title: 'Pipeline into `writable()`, bytes', ...writeWorkload('bytes', pipe) },
   { name: 'replay', title: '`replay({ copy: true }).chunks()`, bytes', ...readWorkload('bytes', replay) },
   { name: 'get-bytes', title: 'Random `getSync()`, bytes', ...readWorkload('bytes', getRandom) },
+  newestEntry,
   { name: 'first-append', title: 'Import, create and first append', ...coldStartWorkload(0) },
   { name: 'start-memory', title: 'Memory added by import, open and one append', target: 3.1, ...startMemoryWorkload() },
 ]
