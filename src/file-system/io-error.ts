@@ -52,5 +52,5 @@ const ADVICE: Record<string, string> = {
   EAGAIN: 'The process limit was reached. Raise it (ulimit -u).',
   EEXIST: 'Another process created the file. Check for a second writer or a tool that copies files there.',
   ELOOP:
-    'Log files must not be symbolic links. Replace the link with the file. If it is a directory above them, and you trust the link, pass its real path.',
+    'Log files must not be symbolic links. Replace the link with the file. If it is a directory above them, and you trust the link, pass its real path. As root, first read walrus-wal/SECURITY.md#running-as-root',
 }
