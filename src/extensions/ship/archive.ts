@@ -73,7 +73,12 @@ export interface LoadedObject extends ObjectMetadata {
 /** The part of an object's metadata that is cached. */
 interface ObjectSummary {
   extents: LocatedExtent[]
-  restorableSequences: number[]
+  restorablePoints: PointSummary[]
+}
+
+interface PointSummary {
+  sequence: number
+  lastIndex: number
 }
 
 export const OBJECTS_PREFIX = 'objects/'
@@ -351,9 +356,9 @@ export class Archive {
       .filter(({ sequence }) => sequence >= first && sequence <= last)
   }
 
-  /** The sequence numbers of the restorable points in the readable objects up to `last`, in order. */
-  async restorableSequences(last: number): Promise<number[]> {
-    return (await this.#summarize(this.firstSequence, last)).flatMap(({ restorableSequences }) => restorableSequences)
+  /** The restorable points in the readable objects that overlap the sequence numbers `first` to `last`, in order. */
+  async restorablePoints(first: number, last: number): Promise<PointSummary[]> {
+    return (await this.#summarize(first, last)).flatMap(({ restorablePoints }) => restorablePoints)
   }
 
   async #summarize(first: number, last: number): Promise<ObjectSummary[]> {
@@ -367,8 +372,10 @@ export class Archive {
         located.push({ ...extent, object, payloadOffset })
         payloadOffset += extent.end.offset - extent.start
       }
-      const restorableSequences = points.filter(isRestorable).map(({ sequence }) => sequence)
-      this.#summaries.set(object, { extents: located, restorableSequences })
+      const restorablePoints = points
+        .filter(isRestorable)
+        .map(({ sequence, end }) => ({ sequence, lastIndex: end.lastIndex }))
+      this.#summaries.set(object, { extents: located, restorablePoints })
     }
     return objects.map(object => this.#summaries.get(object)!)
   }

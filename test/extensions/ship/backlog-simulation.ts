@@ -30,6 +30,7 @@ interface Loss {
  * Replaces keys and reclaims their space while backlogs of several objects are uploaded, and restores after every single
  * object. Truncation and erasure never change the live entries here, so a log that ends at n must have those of n.
  * After reset() or truncateAfter(), several states have ended at n, and any one of them is valid.
+ * A restore by index or a salvage may lack entries only if it reports `mayLackEntries`.
  *
  * The seed's lowest three bits select a shipper in another process, erasure and refreshes.
  */
@@ -185,14 +186,19 @@ export class BacklogSimulation {
     const promote = this.#random(3) > 0
     const { fileSystem, firstIndex, lastIndex, lostRanges } = await this.#restore(store, { promote })
     expect(lastIndex, 'shipped entries').toBeGreaterThanOrEqual(shippedIndex)
+    if (lastIndex > 0) await this.#restore(store, { index: this.#earlierIndex(lastIndex) }).catch(ignoreUnavailable)
     if (this.#random(3) > 0) return
 
     expect((await verifyArchive(store, { full: true })).findings).toEqual([])
-    const salvaged = await restoreWal(store, '/salvaged', { fileSystem, salvage: true })
+    const salvaged = await this.#restore(store, { salvage: true })
     expect(lostRanges.at(-1)?.lastIndex ?? lastIndex, 'reported loss').toBeGreaterThanOrEqual(salvaged.lastIndex)
     // The first key replaces an empty log's only segment. A takeover cannot tell that from a reset(), and refuses.
     if (!promote && lastIndex < firstIndex) return
     await this.#continueFrom(fileSystem, store, { takeOver: !promote })
+  }
+
+  #earlierIndex(lastIndex: number): number {
+    return Math.max(1, lastIndex - this.#random(30))
   }
 
   /** A disk snapshot has the owner's identity. Its shipper must be refused, or archive the snapshot's own entries. */
@@ -214,9 +220,26 @@ export class BacklogSimulation {
     const report = await restoreWal(store, '/log', { ...options, fileSystem })
     await using restored = await followWal('/log', { fileSystem, encoding: text() })
     const valid = expected === undefined ? this.#history[report.lastIndex] : [expected]
-    expect(valid, 'live entries').toContainEqual(await liveEntries(restored))
+    const live = await liveEntries(restored)
+    if (report.mayLackEntries) expect(options.index !== undefined || options.salvage, 'false alarm').toBe(true)
+    else if (options.index === undefined) expect(valid, 'live entries').toContainEqual(live)
+    // A restore by index can also return the entries that reset() has deleted.
+    else
+      expect(
+        valid!.map(state => missingFrom(live, state)),
+        'unreported loss',
+      ).toContainEqual([])
     return { ...report, fileSystem }
   }
+}
+
+/** The index was pruned, or deleted before it was shipped. */
+function ignoreUnavailable(error: { code?: string }): void {
+  if (error.code !== 'WAL_TRUNCATED') throw error
+}
+
+function missingFrom(actual: LiveEntries, expected: LiveEntries): number[] {
+  return Object.entries(expected).flatMap(([key, serials]) => serials.filter(serial => !actual[key]?.includes(serial)))
 }
 
 function withEntry(live: LiveEntries, key: string, data: string, replaces: boolean): LiveEntries {
