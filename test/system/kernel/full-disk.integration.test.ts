@@ -103,6 +103,19 @@ describe.each(['ext4', 'xfs', 'btrfs', 'tmpfs'] as const)('on a full %s', kind =
     }
   })
 
+  it('still opens after a crash loop in which only the log uses the disk', async () => {
+    for (let round = 0; round < 8; round++) {
+      const { signal, stderr } = spawnSync(process.execPath, [
+        fromRoot('test/system/kernel/full-writer.mjs'),
+        directory,
+      ])
+      expect(signal, String(stderr)).toBe('SIGKILL')
+    }
+    await using wal = await openBytes(directory, options)
+    await wal.truncateBefore(wal.lastIndex)
+    expect(await wal.append('on')).toBe(wal.lastIndex)
+  })
+
   it('frees space with trimWal()', async () => {
     const wal = await openBytes(directory, options)
     await fill(wal)
