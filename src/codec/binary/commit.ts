@@ -51,12 +51,14 @@ export function probeCommit(window: Window, position: number, binding: number): 
   const word = position >> 2
   if (words[word] !== COMMIT_MAGIC || position + COMMIT_HEADER_BYTES > window.length) return undefined
   const seed = indexSeed(window.start + position, binding)
-  if (crc32(bytes, position + 8, position + COMMIT_HEADER_BYTES, seed) !== words[word + 1]! >>> 0) return undefined
+  const crc = words[word + 1]! >>> 0
+  if (crc32(bytes, position + 8, position + COMMIT_HEADER_BYTES, seed) !== crc) return undefined
   const offset = window.start + position
   const provenEnd = readU64(words, word + 8)
   // A valid commit cannot claim that bytes past its own offset were already synced.
   if (provenEnd > offset) return undefined
-  return { offset, firstIndex: readU64(words, word + 6), count: words[word + 3]! >>> 0, provenEnd }
+  const previousCrc = words[word + 10]! >>> 0
+  return { offset, firstIndex: readU64(words, word + 6), count: words[word + 3]! >>> 0, provenEnd, crc, previousCrc }
 }
 
 export function encodeEpoch({ epoch, previous }: EpochRecord, framing: RecordFraming): { bytes: Buffer; crc: number } {

@@ -1,4 +1,5 @@
 import { ENDS_BATCH } from '../../codec/bytes/memory.js'
+import type { Segment } from '../../segments/model/segment.js'
 import { deferred } from '../../util/waiters.js'
 import type { BlockSource, ReadRequest } from './block-source.js'
 import type { ReadSide } from './read-side.js'
@@ -56,7 +57,7 @@ export class TailFiller {
   add(source: BlockSource, block: EntryBlock): EntryBlock {
     const { tailCache, liveCursors } = this.#side
     const end = source.copyPosition()
-    if (end === undefined || !this.#canShare(block, end.segment.lastIndex)) return block
+    if (end === undefined || !this.#canShare(block, end.segment)) return block
 
     let unread = Infinity
     liveCursors.forEach(({ nextIndex }) => {
@@ -71,11 +72,12 @@ export class TailFiller {
   }
 
   /** Readers expect a cached block to be like a writer's: whole batches, all of whose entries belong to the log. */
-  #canShare(block: EntryBlock, segmentEnd: number): boolean {
+  #canShare(block: EntryBlock, segment: Segment): boolean {
     const { format, committedIndex } = this.#side.state
     const { window, found } = block
     // Truncated entries remain in the file.
-    if (lastIndexOf(block) > Math.min(segmentEnd, committedIndex)) return false
+    if (lastIndexOf(block) > Math.min(segment.lastIndex, committedIndex)) return false
+    if (lastIndexOf(block) >= this.#side.corruptSegments.nextCorruptIndex(segment, block.firstIndex)) return false
     // A tail with a larger `chunkMaxBytes` may be able to deliver the batch in one chunk.
     if ((found.slots[found.count - 1]! & ENDS_BATCH) === 0) return false
     // A follower must refresh its view before it trusts a stub.

@@ -77,7 +77,8 @@ it('truncated segments are not deleted until the manifest update succeeds', asyn
 
 it('reserved space is not released for errors other than ENOSPC', async () => {
   const { fs, wal } = await setUp()
-  const reserved = async () => (await fs.list('/log')).filter(name => name.startsWith('reserve') && fs.contents(`/log/${name}`).length > 0)
+  const reserved = async () =>
+    (await fs.list('/log')).filter(name => name.startsWith('reserve') && fs.contents(`/log/${name}`).length > 0)
   expect(await reserved()).toHaveLength(4)
   fs.failNth(1, { error: 'EIO', filter: ({ kind, path }) => kind === 'write' && path.includes('manifest') })
   await walError(wal.truncateBefore(2), 'WAL_FAILED')
