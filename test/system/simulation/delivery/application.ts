@@ -92,6 +92,8 @@ async function comeToRest(service: Service): Promise<void> {
     model.confirm(message, result.value)
     await sleep(SAMPLE_INTERVAL_MS)
   }
+  // A commit without entries must leave the backlog too.
+  await service.attempt('append', () => service.wal.appendBatch([], { producer: { id: 'idle', sequence: 1 } }))
   await sleep(5 * MINUTE)
 
   const before = disk.operations

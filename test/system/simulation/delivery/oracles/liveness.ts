@@ -13,6 +13,7 @@ export const MAX_KEYS = 1024
 export function watchLiveness(service: Service): void {
   everyCallSettles(service)
   pausesOnlyForAHolder(service)
+  freesItsBacklog(service)
 
   for (const consumer of service.consumers) {
     callsWhenDue(service, consumer)
@@ -40,6 +41,21 @@ function everyCallSettles(service: Service): void {
     }
   }
   check()
+}
+
+/** Bytes that are never freed block appends only after far more writes than a scenario has. */
+function freesItsBacklog(service: Service): void {
+  function check(): void {
+    const { pendingBytes, pendingEntries } = service.wal.stats()
+    if (pendingBytes !== 0 || pendingEntries !== 0)
+      service.run.alarm('liveness:backlog-while-idle', `${pendingBytes} bytes, ${pendingEntries} entries`)
+  }
+  service.on('rest', check)
+  // A restart would hide a leak from the check at rest.
+  service.on('sample', ({ status }) => {
+    const { wal, pending } = service
+    if (status === 'open' && pending.size === 0 && wal.committedIndex === wal.lastIndex) check()
+  })
 }
 
 function pausesOnlyForAHolder(service: Service): void {
