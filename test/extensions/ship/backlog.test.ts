@@ -1,6 +1,7 @@
 // Only a complete upload applies a truncation or an erasure. See src/extensions/ship/backlog.ts.
 import { once } from 'node:events'
 import { describe, expect, it } from 'vitest'
+import { copyWal } from '../../../src/extensions/admin/index.js'
 import { type ShipOptions, verifyArchive, type WalShipper } from '../../../src/extensions/ship/index.js'
 import { followWal, text, type Wal, type WalFollower } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
@@ -178,6 +179,21 @@ describe('an unfinished backlog that cannot extend the shipped state', () => {
     expect(await fixture.restore({ index: 13 })).toMatchObject({ mayLackEntries: true, lostRanges: [] })
     for (const options of [{}, { index: 1 }, { index: 14 }, { salvage: true }])
       expect(await fixture.restore(options)).toMatchObject({ mayLackEntries: false })
+  })
+
+  it.each(['binary', 'ndjson'] as const)('notices the stubs in a copy of the format %s', async format => {
+    const { fixture, wal } = await newLog()
+    await grow(wal, 1, 'ada')
+    await grow(wal, 12)
+    const copy = await fixture.open({ format, ...SMALL_SEGMENTS })
+    await summarize(wal, 'ada')
+    await copyWal(wal, copy)
+
+    await fixture.shipPart(copy, 1)
+    await expect(fixture.restore()).rejects.toMatchObject({ code: 'WAL_NOT_FOUND' })
+    await fixture.ship(copy, SHIPPING)
+    expect(await fixture.restore({ index: 13 })).toMatchObject({ mayLackEntries: true })
+    expect(await fixture.restore({ index: 14 })).toMatchObject({ mayLackEntries: false })
   })
 
   it('needs a salvage if it is the first upload', async () => {
