@@ -8,7 +8,7 @@
 import { readFile, rename, writeFile } from 'node:fs/promises'
 import { pipeline } from 'node:stream/promises'
 import { auditTime, concatMap, exhaustMap, interval, scan } from 'rxjs'
-import { type Consumer, type Entry, followWal, json, openWal, type ReadableWal, snapshotStore } from 'walrus-wal'
+import { type Entry, followWal, json, openWal, type ReadableWal, snapshotStore, type WalConsumer } from 'walrus-wal'
 import { observe } from 'walrus-wal/rxjs'
 
 const LOG_DIRECTORY = 'data/takings/log'
@@ -68,7 +68,7 @@ async function readPosition(): Promise<string | undefined> {
 }
 
 /** Returns an Observable that moves the hold to each published position. Subscribe while the log is open. */
-function followPosition(hold: Consumer<Sale>) {
+function followPosition(hold: WalConsumer<Sale>) {
   let heldPosition: string | undefined
   let reportedProblem: string | undefined
 
