@@ -28,7 +28,8 @@ const SAMPLES = [
 
 it.each(SAMPLES)('$query answers only at the end of a batch', async ({ query, code, batch, answer }) => {
   await using wal = await openLog(undefined, { encoding: json<unknown>() })
-  const appendBatches = (length: number) => Promise.all(Array.from({ length }, () => wal.appendBatch(batch, { key: 'key' })))
+  const appendBatches = (length: number) =>
+    Promise.all(Array.from({ length }, () => wal.appendBatch(batch, { key: 'key' })))
   await appendBatches(20_000)
 
   const [withoutUsage] = code.split('\nawait wal.append(')
