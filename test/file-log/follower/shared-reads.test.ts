@@ -213,6 +213,35 @@ describe('while a shared read is in flight', () => {
   })
 })
 
+test('the cached start of a commit is dropped if its end shows a stale block', async () => {
+  const fs = createDisk(false)
+  await (await openLog(fs)).close()
+  const copy = fs.killImage({ seed: 0 })
+  const { wal: follower, log } = await follow(directory, { fileSystem: fs, encoding: text() }, systemClock)
+  track(follower)
+
+  /** Writes one commit of many batches, which a tail reads in several blocks. */
+  async function fill(disk: SimulatedFileSystem, word: string, afterFirst?: Promise<unknown>) {
+    await using wal = await openLog(disk)
+    await Promise.all([wal.append('first'), afterFirst])
+    await Promise.all(Array.from({ length: 300 }, () => wal.append(word.padEnd(1000))))
+    return wal.segments().at(-1)!.path
+  }
+  const [cursor, unread] = [log.cursor({ live: true }), log.cursor({ live: true })]
+  const path = await fill(fs, 'fresh', Promise.all([cursor.next(), unread.next()]))
+  const stale = copy.contents(await fill(copy, 'stale'))
+  await follower.catchUp()
+  const start = stale.indexOf('stale', 20_000) + 100
+  await overwrite(fs, path, start, stale.subarray(start, start + 4096))
+
+  const { index } = (await cursor.next())!.find(({ data }) => data.startsWith('stale'))!
+  async function readToEnd() {
+    while (cursor.nextIndex <= follower.lastIndex) await cursor.next()
+  }
+  await expect(readToEnd()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
+  await expect(follower.replay({ from: index, to: index }).toArray()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
+})
+
 test.runIf(CAN_SHARE)('a slow tail of a shared log gets every entry at close(), beside a fast one', async () => {
   // This is more than the number of chunks that close() reads ahead.
   const commits = 300
@@ -228,9 +257,13 @@ test.runIf(CAN_SHARE)('a slow tail of a shared log gets every entry at close(), 
 })
 
 /** Overwrites the first byte of `word` in a segment. */
-async function damage(fs: SimulatedFileSystem, path: string, word: string): Promise<void> {
+function damage(fs: SimulatedFileSystem, path: string, word: string): Promise<void> {
+  return overwrite(fs, path, fs.contents(path).indexOf(word), Buffer.from('?'))
+}
+
+async function overwrite(fs: SimulatedFileSystem, path: string, position: number, content: Buffer): Promise<void> {
   const file = await fs.open(path, 'write')
-  await file.write(Buffer.from('?'), 0, 1, fs.contents(path).indexOf(word))
+  await file.write(content, 0, content.length, position)
   await file.sync()
   await file.close()
 }

@@ -1,6 +1,5 @@
 import { expect, test } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { health } from '../../../src/index.js'
 import { openLog } from '../../helpers/open-log.js'
 import { WatchedReads } from '../../helpers/watched-reads.js'
 
@@ -50,8 +49,7 @@ test.each([4096, 65_536])('paging reports %i stale bytes, and returns no stale e
   await expect(readPages()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
 })
 
-test.each([160, 300])('a reverse page that starts at entry %i notices stale bytes', async to => {
+test.each([160, 300])('a reverse page that starts at entry %i reports stale bytes', async to => {
   await using wal = await openWithStaleBytes(to - 9, 4096)
-  await Promise.allSettled([wal.replay({ reverse: true, to, limit: 20 }).toArray()])
-  expect(health(wal).ok).toBe(false)
+  await expect(wal.replay({ reverse: true, to, limit: 20 }).toArray()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
 })
