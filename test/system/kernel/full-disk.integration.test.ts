@@ -1,4 +1,4 @@
-import { closeSync, openSync, statfsSync, writeFileSync, writeSync } from 'node:fs'
+import { closeSync, openSync, statfsSync, statSync, writeFileSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { trimWal } from '../../../src/extensions/admin/trim.js'
@@ -103,14 +103,15 @@ describe.each(['ext4', 'xfs', 'btrfs', 'tmpfs'] as const)('on a full %s', kind =
     }
   })
 
-  it('still opens after a crash loop in which only the log uses the disk', async () => {
-    for (let round = 0; round < 8; round++) {
-      const { signal, stderr } = spawnSync(process.execPath, [
-        fromRoot('test/system/kernel/full-writer.mjs'),
-        directory,
-      ])
+  it('keeps most of its reserve through a crash loop', async () => {
+    const writer = fromRoot('test/system/kernel/full-writer.mjs')
+    for (let round = 0; round < 6; round++) {
+      const { signal, stderr } = spawnSync(process.execPath, [writer, directory, ballast])
       expect(signal, String(stderr)).toBe('SIGKILL')
     }
+    const sizes = [1, 2, 3, 4].map(name => statSync(join(directory, `reserve-${name}`)).size)
+    expect(sizes.reduce((sum, size) => sum + size)).toBeGreaterThan(192 << 10)
+
     await using wal = await openBytes(directory, options)
     await wal.truncateBefore(wal.lastIndex)
     expect(await wal.append('on')).toBe(wal.lastIndex)

@@ -1,4 +1,4 @@
-// Appends until the log pauses, fills the remaining free space if it is given a ballast file, and kills itself.
+// Appends until the log pauses, consumes the remaining free space, and kills itself.
 import { closeSync, openSync, writeSync } from 'node:fs'
 import { openWal } from '../../../dist/index.js'
 
@@ -16,15 +16,13 @@ while (!paused) {
   )
   await new Promise(resolve => setImmediate(resolve))
 }
-if (ballast !== undefined) {
-  const fd = openSync(ballast, 'a')
-  for (const bytes of [1 << 20, 1 << 16, 1 << 12]) {
-    try {
-      while (writeSync(fd, Buffer.alloc(bytes, 7)) === bytes);
-    } catch (error) {
-      if (error.code !== 'ENOSPC') throw error
-    }
+const fd = openSync(ballast, 'a')
+for (const bytes of [1 << 20, 1 << 16, 1 << 12]) {
+  try {
+    while (writeSync(fd, Buffer.alloc(bytes, 7)) === bytes);
+  } catch (error) {
+    if (error.code !== 'ENOSPC') throw error
   }
-  closeSync(fd)
 }
+closeSync(fd)
 process.kill(process.pid, 'SIGKILL')
