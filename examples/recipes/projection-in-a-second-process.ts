@@ -34,7 +34,10 @@ async function publishPosition(position: string): Promise<void> {
   await rename(`${POSITION_FILE}.new`, POSITION_FILE)
 }
 
-/** Returns the view, and an Observable that keeps it current while you are subscribed. */
+/**
+ * Returns the view, and an Observable that keeps it current while you are subscribed. The view can include half of an
+ * atomic batch. To answer queries, see docs/guides/projections.md#with-snapshots.
+ */
 async function loadProjection(follower: ReadableWal<Sale>) {
   const snapshots = snapshotStore<View>(SNAPSHOT_DIRECTORY)
 

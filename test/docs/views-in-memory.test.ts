@@ -1,12 +1,13 @@
 // The samples of a view in memory must not answer from inside an atomic batch, even while they catch up after a start.
 import { transformSync } from 'rolldown/utils'
 import { BehaviorSubject, filter, firstValueFrom, map } from 'rxjs'
-import { expect, it } from 'vitest'
-import { isDeletion, json } from '../../src/index.js'
+import { expect, it, vi } from 'vitest'
+import { isDeletion, json, type Wal } from '../../src/index.js'
 import { observe } from '../../src/streams/rxjs/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { readProjectFile } from '../helpers/project-files.js'
 import { snippetsOf } from '../helpers/snippets.js'
+import { turns } from '../helpers/waiting.js'
 
 const guide = 'docs/guides/projections.md'
 
@@ -26,11 +27,25 @@ const SAMPLES = [
   },
 ]
 
+/** Makes each replay wait inside some batches and before it ends, as on a slow disk, so that another can overtake it. */
+function slowDownReplays(wal: Wal<unknown>): void {
+  const replay = wal.replay.bind(wal)
+  async function* slowReplay(from: number) {
+    for await (const entry of replay(from)) {
+      yield entry
+      if (entry.index % 100 === 1) await turns(1)
+    }
+    await turns(3)
+  }
+  vi.spyOn(wal, 'replay').mockImplementation(slowReplay as never)
+}
+
 it.each(SAMPLES)('$query answers only at the end of a batch', async ({ query, code, batch, answer }) => {
   await using wal = await openLog(undefined, { encoding: json<unknown>() })
   const appendBatches = (length: number) =>
     Promise.all(Array.from({ length }, () => wal.appendBatch(batch, { key: 'key' })))
   await appendBatches(20_000)
+  slowDownReplays(wal)
 
   const [withoutUsage] = code.split('\nawait wal.append(')
   const body = transformSync('sample.ts', withoutUsage!).code.replace(/^import .*/gm, '')
