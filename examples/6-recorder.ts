@@ -21,9 +21,12 @@ type Reading = z.infer<typeof schema>
 type Totals = { count: number; sum: number }
 type View = { lastIndex: number; days: Map<string, Totals> }
 
-const [file = writeSampleFile(), directory = 'data/weather'] = process.argv.slice(2)
+// The sample gets a log of its own, so that it never mixes with your readings.
+const defaultDirectory = process.argv[2] === undefined ? 'data/sample-weather' : 'data/weather'
+const [file = writeSampleFile(), directory = defaultDirectory] = process.argv.slice(2)
 
 // 1. Open a bounded log that rotates: it starts a new file, a segment, before the first reading of each day.
+//    It also rotates by size and at a restart, so a day can have several segments, but no segment has two days.
 
 function dayOf(reading: Reading): string {
   return reading.time.slice(0, 'YYYY-MM-DD'.length)
@@ -121,9 +124,11 @@ function writeSampleFile(): string {
 //   variables hold, and what operators such as bufferCount() or pairwise() hold.
 // - To ignore an entry, only set `lastIndex` in addReading(). Behind a filter(), the hold would stop moving.
 // - `readings` can be any stream of objects, such as a CSV parser. It must come directly before `sink`, or the
-//   rotations come too early. The log also rotates by size and at a restart, so a day can have several segments.
-// - Every run must produce the same records in the same order. The file may grow between runs, but another file needs
-//   another producer id. Leave out `producer` for a source that cannot start over, such as a socket.
+//   rotations come too early.
+// - Sort the input by time, because every change of the day starts a segment. dayOf() runs before the schema's check.
+// - Every run must produce the same records in the same order. The file may grow between runs. A file of further
+//   readings needs another producer id. A corrected file needs a new directory, or its readings would count twice.
+// - Leave out `producer` for a source that cannot start over, such as a socket.
 //
 // Before you go to production:
 // - Raise the two bounds, which are tiny here. Each save writes the whole view, so raise SAVE_INTERVAL_MS too.
