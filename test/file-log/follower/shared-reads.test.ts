@@ -234,7 +234,7 @@ test('the cached start of a commit is dropped if its end shows a stale block', a
   const start = stale.indexOf('stale', 20_000) + 100
   await overwrite(fs, path, start, stale.subarray(start, start + 4096))
 
-  const { index } = (await cursor.next())!.find(({ data }) => data.startsWith('stale'))!
+  const { index } = (await cursor.next())!.find(({ data }) => String(data).startsWith('stale'))!
   async function readToEnd() {
     while (cursor.nextIndex <= follower.lastIndex) await cursor.next()
   }
