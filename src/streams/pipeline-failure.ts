@@ -1,0 +1,64 @@
+/* Makes pipeline() reject where it would overlook a failure. lines() imports this, so it must not import the log or its timers. */
+
+import type { Writable } from 'node:stream'
+import { builtin } from '../util/builtins.js'
+import { defineFields } from '../util/define-fields.js'
+
+/**
+ * Destroys a stream, and emits the error as soon as the calling code has returned. destroy() alone waits for the next tick
+ * or for pending commits, and a pipeline can resolve first: if its source ends with `{ end: false }`, or if it reacts to
+ * the same signal with a bare reject().
+ */
+export function failPromptly(stream: Writable, error: Error): void {
+  if (stream.destroyed) return
+  const emit = () => isAwaited(stream) && emitErrorOnce(stream, error)
+  // Which of these runs first depends on the caller.
+  builtin('process').nextTick(emit)
+  queueMicrotask(emit)
+  stream.destroy(error)
+}
+
+/** Emits the error of a destroyed stream early. The stream then emits only 'close'. */
+function emitErrorOnce(stream: Writable, error: Error): void {
+  const state: { errorEmitted: boolean } = Reflect.get(stream, '_writableState')
+  if (state.errorEmitted) return
+  state.errorEmitted = true
+  stream.emit('error', error)
+}
+
+type OnDestroyed = (error?: Error | null) => void
+
+/**
+ * Keeps pipeline() and finished() from reporting success for a write stream that is destroyed before 'finish'. Returns the
+ * callback for _destroy(). A stream that nobody watches gets no new error, because that would crash the process.
+ */
+export function failUnfinished(stream: Writable, error: Error | null, callback: OnDestroyed): OnDestroyed {
+  failPipelineAtOnce(stream, error)
+
+  // After end(), both take a close without an error for the finish.
+  if (!stream.writableEnded || !isAwaited(stream)) return callback
+  return cause => callback(cause ?? namedError('Error', 'ERR_STREAM_PREMATURE_CLOSE', 'Premature close'))
+}
+
+/**
+ * If a source fails with a falsy reason, as after a bare reject(), pipeline() destroys its streams with
+ * ERR_STREAM_DESTROYED and then reports success. Only an error that is emitted during that call still reaches it, so
+ * _destroy() calls this.
+ */
+export function failPipelineAtOnce(stream: Writable, error: NodeJS.ErrnoException | null): void {
+  if (error?.code !== 'ERR_STREAM_DESTROYED' || !isAwaited(stream)) return
+
+  // A source can fail with this code too, as after a write to a destroyed socket. That error is kept.
+  const isFromPipeline = /call pipe/.test(error.message)
+  const message =
+    'A source or stage of the pipeline failed without a reason, as with a bare reject() or abort(), so the input is incomplete. Fail with an Error to see the cause.'
+  emitErrorOnce(stream, isFromPipeline ? namedError('Error', error.code, message, { cause: error }) : error)
+}
+
+function isAwaited(stream: Writable): boolean {
+  return !stream.writableFinished && stream.listenerCount('error') > 0
+}
+
+export function namedError(name: string, code: string, message: string, options?: ErrorOptions): Error {
+  return defineFields(new Error(message, options), { name, code })
+}
