@@ -388,7 +388,9 @@ export class Checkpoint {
     const found = this.#readFile()
     const expected = left === 'unreadable' ? (this.#stored?.index ?? 'missing') : left
     if (found === expected) return false
-    if (left === 'unreadable' || typeof found !== 'number') throw this.#writeError
+    // After a failed fsync, the file returns to the stored index by itself once the kernel evicts its page.
+    const mayHaveReverted = found === this.#stored?.index
+    if (left === 'unreadable' || typeof found !== 'number' || mayHaveReverted) throw this.#writeError
     return true
   }
 
