@@ -1,4 +1,4 @@
-import { EMPTY, lastValueFrom, merge, type Observable, of, takeWhile, tap, timer } from 'rxjs'
+import { EMPTY, lastValueFrom, merge, type Observable, of, retry, takeWhile, tap, timer } from 'rxjs'
 import { describe, expect, it } from 'vitest'
 import { type Entry, followWal, text } from '../../src/index.js'
 import { type ConsumeOptions, type ConsumeProgress, consume } from '../../src/streams/rxjs/index.js'
@@ -53,6 +53,29 @@ describe("a second subscription, after a follower's consume() could not store it
     await earlier.close()
     expect(await subscribeTwice({ from: { position: await wal.entryId(2) } })).toEqual(range(3, 7))
   })
+})
+
+it("keeps a sink's position through retry() if the writer could neither read nor write the checkpoint", async () => {
+  const { wal: earlier, fs } = await open()
+  await fill(earlier, 6)
+  await earlier.consumer('sink').checkpoint(5)
+  await earlier.close()
+
+  fs.failNth(1, { sticky: true, filter: ({ path }) => path.startsWith('/log/consumers/') })
+  const wal = track((await open({}, { fs })).wal)
+  const seen: number[] = []
+  let isDown = true
+  const send = (entries: readonly Entry<string>[]) => {
+    if (isDown) throw new Error('the sink is down')
+    seen.push(...indexes(entries))
+  }
+  const recover = async () => {
+    fs.clearFaults()
+    isDown = false
+  }
+  const progress = consume(wal, 'sink', send, { from: { position: await wal.entryId(2) } })
+  await subscribeUntil(progress.pipe(retry({ count: 1, delay: recover })), 6)
+  expect(seen).toEqual(range(3, 6))
 })
 
 it('sends every entry after following the advice for an array of Observables, even if one is empty', async () => {
