@@ -7,8 +7,20 @@
 // - Run only one copy of the projection at a time. While it is down, the log fills up and pauses.
 import { readFile, rename, writeFile } from 'node:fs/promises'
 import { pipeline } from 'node:stream/promises'
-import { auditTime, concatMap, exhaustMap, interval, scan } from 'rxjs'
-import { type Entry, followWal, json, openWal, type ReadableWal, snapshotStore, type WalConsumer } from 'walrus-wal'
+import {
+  auditTime,
+  BehaviorSubject,
+  concatMap,
+  exhaustMap,
+  filter,
+  finalize,
+  firstValueFrom,
+  interval,
+  map,
+  scan,
+  tap,
+} from 'rxjs'
+import { type Entry, followWal, json, openWal, snapshotStore, type WalConsumer, type WalFollower } from 'walrus-wal'
 import { observe } from 'walrus-wal/rxjs'
 
 const LOG_DIRECTORY = 'data/takings/log'
@@ -34,11 +46,8 @@ async function publishPosition(position: string): Promise<void> {
   await rename(`${POSITION_FILE}.new`, POSITION_FILE)
 }
 
-/**
- * Returns the view, and an Observable that keeps it current while you are subscribed. The view can include half of an
- * atomic batch. To answer queries, see docs/guides/projections.md#with-snapshots.
- */
-async function loadProjection(follower: ReadableWal<Sale>) {
+/** Returns a query, and an Observable that keeps the view current. Subscribe to it once. */
+async function loadProjection(follower: WalFollower<Sale>) {
   const snapshots = snapshotStore<View>(SNAPSHOT_DIRECTORY)
 
   async function saveAndPublish(view: View): Promise<void> {
@@ -51,12 +60,23 @@ async function loadProjection(follower: ReadableWal<Sale>) {
   const view = snapshot?.state ?? { lastIndex: 0, cents: 0 }
   await saveAndPublish(view) // The last run may have died between saving and publishing.
 
+  const reached = new BehaviorSubject(view.lastIndex)
   const projection = observe(follower, { from: view.lastIndex + 1 }).pipe(
     scan(addSale, view),
+    tap(({ lastIndex }) => reached.next(lastIndex)),
     auditTime(SAVE_INTERVAL_MS),
     concatMap(saveAndPublish),
+    finalize(() => reached.complete()), // Queries reject once the view has stopped.
   )
-  return { view, projection }
+
+  // Read the view just as it reaches the goal. At other times, it can include half of an atomic batch.
+  function totalCents(): Promise<number> {
+    const goal = follower.committedIndex
+    const caughtUp = reached.pipe(filter(index => index >= goal))
+    return firstValueFrom(caughtUp.pipe(map(() => view.cents)))
+  }
+
+  return { totalCents, projection }
 }
 
 // In the writer's process
@@ -101,12 +121,12 @@ const following = followPosition(hold).subscribe()
 
 // The projection, which belongs in the second process. An error in the view or a snapshot ends that process.
 const follower = await followWal(LOG_DIRECTORY, { encoding: json<Sale>(), waitForLog: true })
-const { view, projection } = await loadProjection(follower)
+const { totalCents, projection } = await loadProjection(follower)
 const projecting = projection.subscribe()
 
 await pipeline([{ cents: 250 }, { cents: 400 }], wal.writable())
 await hold.waitForCaughtUp()
-console.log(view.cents) // 650 (first run)
+console.log(await totalCents()) // 650 (first run)
 
 projecting.unsubscribe()
 await follower.close()

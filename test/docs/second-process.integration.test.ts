@@ -23,8 +23,8 @@ const SETUP = `
 
   async function startProjection() {
     const follower = await followWal(LOG_DIRECTORY, { encoding: json(), waitForLog: true })
-    const { view, projection } = await loadProjection(follower)
-    return { view, follower, subscription: projection.subscribe() }
+    const { totalCents, projection } = await loadProjection(follower)
+    return { totalCents, follower, subscription: projection.subscribe() }
   }`
 
 async function run(code: string, workload: string) {
@@ -49,9 +49,9 @@ it('stays exact if the writer is killed, and the projection between saving and p
       following.unsubscribe()
       await wal.close()
     } else {
-      const { view } = await startProjection()
-      await until(() => view.lastIndex === 1500)
-      console.log(String(view.cents))
+      const { totalCents, follower } = await startProjection()
+      await until(() => follower.committedIndex === 1500)
+      console.log(String(await totalCents()))
     }`)
 
   async function restartAfterKills(role: string, indexes: number[]) {
@@ -98,10 +98,10 @@ it('refuses a position that a restore has removed, reports that once, and rebuil
   const { stdout, stderr } = await run(
     recipe,
     `${RESTORE}
-    const { view } = await startProjection()
+    const { totalCents } = await startProjection()
     await writing
     await hold.waitForCaughtUp()
-    console.log(String(view.cents))`,
+    console.log(String(await totalCents()))`,
   )
   expect(stdout).toBe('3820\n')
   expect(stderr.match(/cannot move the hold/g)).toHaveLength(1)
@@ -121,7 +121,6 @@ it('releases no unsaved entry for a cut or zeroed file, and follows the next pos
   const { stdout } = await run(
     replaceOnce(recipe, 'POLL_INTERVAL_MS = 100', 'POLL_INTERVAL_MS = 1'),
     `
-    import { firstValueFrom } from 'rxjs'
     const wal = await openWal(LOG_DIRECTORY, options)
     await pipeline(sales(130, 1), wal.writable())
     const hold = wal.consumer('takings')
@@ -193,4 +192,44 @@ it("resumes the guide's projection on a follower from its snapshot after a kill"
     await expect.poll(() => snapshots.load(wal)).toMatchObject({ index, state: new Map([['tea', total]]) })
     await program.kill()
   }
+})
+
+/** Each batch adds up to 0. The snapshot is from inside the first one, and more arrive during the queries. */
+const startInsideBatch = (log: string, snapshots: string, state: string) => `
+  const wal = await openWal(${log}, { encoding: json() })
+  const batch = [1, 1, -2].map(amount => ({ item: 'tea', quantity: amount, cents: amount }))
+  const appendBatches = length => Promise.all(Array.from({ length }, () => wal.appendBatch(batch)))
+  await appendBatches(5000)
+  await snapshotStore(${snapshots}).save(wal, 1, ${state})
+
+  async function printAnswers(query, subscription) {
+    const answers = []
+    for (let round = 0; round < 30; round++) {
+      answers.push(query())
+      await appendBatches(100)
+    }
+    console.log([...new Set(await Promise.all(answers))].join())
+    subscription.unsubscribe()
+    await query().catch(() => console.log('stopped'))
+  }
+`
+
+it('answers only at the end of a batch, and rejects a query once the view has stopped', async () => {
+  const { stdout } = await run(
+    recipe,
+    `${startInsideBatch('LOG_DIRECTORY', 'SNAPSHOT_DIRECTORY', '{ lastIndex: 1, cents: 1 }')}
+    const { totalCents, subscription } = await startProjection()
+    await printAnswers(totalCents, subscription)`,
+  )
+  expect(stdout).toBe('0\nstopped\n')
+})
+
+it("answers only at the end of a batch in the guide's projection, and rejects a query once that has stopped", async () => {
+  const [view] = sample('guides/projections.md', 'sales-snapshots').split('await lastValueFrom(')
+  const { stdout } = await run(
+    `import { openWal } from 'walrus-wal'
+    ${startInsideBatch("'projected-sales'", "'sales-snapshots'", "new Map([['tea', 1]])")}${view}`,
+    `\nawait printAnswers(() => soldOf('tea'), saving.subscribe())`,
+  )
+  expect(stdout).toBe('0\nstopped\n')
 })
