@@ -72,6 +72,18 @@ describe('a reserve that is larger than the disk', () => {
     expect(await appendUntilPaused(wal)).toBeGreaterThan(10)
   })
 
+  it.each(['close', 'crash'])('leaves space for appends if a kill interrupted its write, after a %s', async end => {
+    const before = smallDisk()
+    const previous = await open(before, 0)
+    await previous.append('first')
+    if (end === 'close') await previous.close()
+    const fs = before.kill()
+    fs.place(`${directory}/${RESERVE_NAMES[0]}`, Buffer.alloc(fs.capacityBytes - fs.usedBytes, 1))
+
+    await using wal = await open(fs, 4 << 20)
+    expect(await appendUntilPaused(wal)).toBeGreaterThan(10)
+  })
+
   it('leaves space for appends if it replaces a smaller one after a crash', async () => {
     await using wal = await open(await crashWhenFull(smallDisk()), 4 << 20)
     await wal.truncateBefore(wal.lastIndex)
