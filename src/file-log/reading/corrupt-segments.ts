@@ -1,8 +1,10 @@
 import type { Format } from '../../codec/record/format.js'
+import type { File } from '../../file-system/types.js'
 import { findSegment, type Segment } from '../../segments/model/segment.js'
 import { findIntactRuns, type IntactRun } from '../../segments/reading/audit.js'
 import type { ScanFailure } from '../../segments/reading/scan.js'
 import { runWalkReusingBuffer } from '../../segments/reading/window.js'
+import { withOverrides } from '../../util/overrides.js'
 import { unreadable } from './errors.js'
 import type { SegmentFiles } from './segment-files.js'
 
@@ -40,7 +42,7 @@ export class CorruptSegments {
     const { segment } = failure
     const { lastIndex } = segment
     const intactRuns = await this.#files
-      .using(segment, file => runWalkReusingBuffer(file, findIntactRuns(this.#state.format, segment)))
+      .using(segment, file => runWalkReusingBuffer(withEioAsZeros(file), findIntactRuns(this.#state.format, segment)))
       .catch(() => [])
     this.#examined.set(segment, { failure, lastIndex, intactRuns })
     this.#hasExamined = true
@@ -73,4 +75,19 @@ export class CorruptSegments {
       if (this.nextCorruptIndex(segment, index) === index) throw unreadable(failure, index)
     }
   }
+}
+
+/** A failing disk often has unreadable blocks too. They count as corrupt bytes, so the other commits stay readable. */
+function withEioAsZeros(file: File): File {
+  return withOverrides(file, {
+    async read(buffer, offset, length, position) {
+      try {
+        return await file.read(buffer, offset, length, position)
+      } catch (error) {
+        if ((error as NodeJS.ErrnoException).code !== 'EIO') throw error
+        buffer.fill(0, offset, offset + length)
+        return length
+      }
+    },
+  })
 }

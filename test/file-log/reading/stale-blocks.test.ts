@@ -2,6 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { type Entry, followWal, text, type WalError } from '../../../src/index.js'
+import { withOverrides } from '../../../src/util/overrides.js'
 import { directory, openLog } from '../../helpers/open-log.js'
 import { walError } from '../../helpers/waiting.js'
 
@@ -104,3 +105,24 @@ it.each<Format>(['binary', 'ndjson'])(
     expect(await outcomeOf(wal.replay({ from: 154 }))).toEqual(failsAfter(6))
   },
 )
+
+it('still reads the intact commits, and no stale one, if another block of the segment gives EIO', async () => {
+  const { fs } = await withStaleEntries(152, 161)
+  const badBlock = { start: 256 << 10, end: 260 << 10 }
+  const open = fs.open.bind(fs)
+  fs.open = async (...args) => {
+    const file = await open(...args)
+    return withOverrides(file, {
+      async read(buffer, offset, length, at) {
+        if (at >= badBlock.end) return file.read(buffer, offset, length, at)
+        if (at < badBlock.start) return file.read(buffer, offset, Math.min(length, badBlock.start - at), at)
+        throw Object.assign(new Error('EIO: i/o error, read'), { code: 'EIO' })
+      },
+    })
+  }
+
+  await using wal = await openLog(fs)
+  expect(await outcomeOf(wal.replay({ from: 100, to: 170 }))).toEqual(failsAfter(51))
+  expect(await wal.replay({ to: 10 }).toArray()).toHaveLength(10)
+  expect(await outcomeOf(wal.replay({ from: 154, to: 156 }))).toEqual(failsAfter(0))
+})
