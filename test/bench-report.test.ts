@@ -46,7 +46,7 @@ it("shows the best peer in the README, with the caveats of the table's own runs"
     { node: '24.1.0', scale: 1, wasBusy: true, results: [{ name: 'logs-lone', unit: 'entries/s', samples }] },
     { node: '26.1.0', scale: 0.5, results: [{ name: 'other', unit: 'ms', samples }] },
   ])
-  expect(table).toMatch(/one caller, which the peer blocks \(entries\/s\) \| 20 \| fast: 40 \| 2× slower \|$/)
+  expect(table).toMatch(/one caller, synchronous in the peer \(entries\/s\) \| 20 \| fast: 40 \| 2× slower \|$/)
   expect(notes).toMatch(/^Medians on Node.js 24,.*\n.*unreliable.*$/)
 })
 
