@@ -42,7 +42,7 @@ export class CorruptSegments {
     const { segment } = failure
     const { lastIndex } = segment
     const intactRuns = await this.#files
-      .using(segment, file => runWalkReusingBuffer(withEioAsZeros(file), findIntactRuns(this.#state.format, segment)))
+      .using(segment, file => readIntactRuns(file, this.#state.format, segment))
       .catch(() => [])
     this.#examined.set(segment, { failure, lastIndex, intactRuns })
     this.#hasExamined = true
@@ -77,17 +77,26 @@ export class CorruptSegments {
   }
 }
 
-/** A failing disk often has unreadable blocks too. They count as corrupt bytes, so the other commits stay readable. */
-function withEioAsZeros(file: File): File {
-  return withOverrides(file, {
+/** A failing disk often has unreadable blocks too. They count as corrupt bytes, so that other commits stay readable. */
+async function readIntactRuns(file: File, format: Format, segment: Segment): Promise<IntactRun[]> {
+  const { contentStart } = segment
+  const limit = segment.end.offset
+  let hasUnreadableBytes = false
+  const withEioAsZeros = withOverrides(file, {
     async read(buffer, offset, length, position) {
       try {
         return await file.read(buffer, offset, length, position)
       } catch (error) {
         if ((error as NodeJS.ErrnoException).code !== 'EIO') throw error
+        hasUnreadableBytes = true
         buffer.fill(0, offset, offset + length)
         return length
       }
     },
   })
+
+  const runs = await runWalkReusingBuffer(withEioAsZeros, findIntactRuns(format, segment))
+  if (!hasUnreadableBytes) return runs
+  // Those bytes may hide the link that reveals a stale block, so commits between two corrupt ranges are uncertain.
+  return runs.filter(run => run.offset === contentStart || run.end === limit)
 }

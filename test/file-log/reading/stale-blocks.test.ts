@@ -11,9 +11,9 @@ const COUNT = 300
 const key = 'only'
 
 /** Writes commits of three entries, and returns the path of their sealed segment. */
-async function fill(fs: SimulatedFileSystem, word: string): Promise<string> {
+async function fill(fs: SimulatedFileSystem, word: string, count = COUNT): Promise<string> {
   await using wal = await openLog(fs)
-  for (let first = 1; first <= COUNT; first += 3) {
+  for (let first = 1; first <= count; first += 3) {
     const entries = [first, first + 1, first + 2].map(index => `${word} ${index}.`.padEnd(1000))
     await wal.appendBatch(entries, { key })
   }
@@ -22,12 +22,12 @@ async function fill(fs: SimulatedFileSystem, word: string): Promise<string> {
 }
 
 /** The block starts and ends in the padding of an entry, on which both copies agree. */
-async function withStaleEntries(first: number, last: number) {
+async function withStaleEntries(first: number, last: number, count = COUNT) {
   const fs = new SimulatedFileSystem()
   await (await openLog(fs)).close()
   const copy = fs.killImage({ seed: 0 })
-  const path = await fill(fs, 'fresh')
-  const stale = copy.contents(await fill(copy, 'stale'))
+  const path = await fill(fs, 'fresh', count)
+  const stale = copy.contents(await fill(copy, 'stale', count))
   const start = stale.indexOf(`stale ${first - 1}.`) + 100
   const end = stale.indexOf(`stale ${last}.`) + 100
   const fresh = Buffer.from(fs.contents(path))
@@ -106,9 +106,8 @@ it.each<Format>(['binary', 'ndjson'])(
   },
 )
 
-it('still reads the intact commits, and no stale one, if another block of the segment gives EIO', async () => {
-  const { fs } = await withStaleEntries(152, 161)
-  const badBlock = { start: 256 << 10, end: 260 << 10 }
+/** Makes reads of `badBlock` give EIO. The caller may change that range later. */
+function failReads(fs: SimulatedFileSystem, badBlock: { start: number; end: number }): void {
   const open = fs.open.bind(fs)
   fs.open = async (...args) => {
     const file = await open(...args)
@@ -120,9 +119,25 @@ it('still reads the intact commits, and no stale one, if another block of the se
       },
     })
   }
+}
+
+it('still reads the intact commits, and no stale one, if another block of the segment gives EIO', async () => {
+  const { fs } = await withStaleEntries(152, 161)
+  failReads(fs, { start: 256 << 10, end: 260 << 10 })
 
   await using wal = await openLog(fs)
   expect(await outcomeOf(wal.replay({ from: 100, to: 170 }))).toEqual(failsAfter(51))
   expect(await wal.replay({ to: 10 }).toArray()).toHaveLength(10)
   expect(await outcomeOf(wal.replay({ from: 154, to: 156 }))).toEqual(failsAfter(0))
+})
+
+it('still refuses stale commits once EIO hides the link that revealed them', async () => {
+  const { fs } = await withStaleEntries(152, 2999, 3000)
+  const badBlock = { start: 150 << 10, end: 150 << 10 }
+  failReads(fs, badBlock)
+
+  await using wal = await openLog(fs)
+  expect(await outcomeOf(wal.replay())).toEqual(failsAfter(150))
+  badBlock.end = 170 << 10
+  expect(await outcomeOf(wal.replay({ from: 2000, to: 2005 }))).toEqual(failsAfter(0))
 })
