@@ -11,6 +11,7 @@ import type { SegmentFiles } from './segment-files.js'
 interface LogState {
   readonly format: Format
   readonly segments: readonly Segment[]
+  readonly follower?: unknown
 }
 
 interface Examination {
@@ -42,7 +43,7 @@ export class CorruptSegments {
     const { segment } = failure
     const { lastIndex } = segment
     const intactRuns = await this.#files
-      .using(segment, file => readIntactRuns(file, this.#state.format, segment))
+      .using(segment, file => readIntactRuns(file, this.#state, segment))
       .catch(() => [])
     this.#examined.set(segment, { failure, lastIndex, intactRuns })
     this.#hasExamined = true
@@ -78,7 +79,7 @@ export class CorruptSegments {
 }
 
 /** A failing disk often has unreadable blocks too. They count as corrupt bytes, so that other commits stay readable. */
-async function readIntactRuns(file: File, format: Format, segment: Segment): Promise<IntactRun[]> {
+async function readIntactRuns(file: File, { format, follower }: LogState, segment: Segment): Promise<IntactRun[]> {
   const { contentStart } = segment
   const limit = segment.end.offset
   let hasUnreadableBytes = false
@@ -95,7 +96,8 @@ async function readIntactRuns(file: File, format: Format, segment: Segment): Pro
     },
   })
 
-  const runs = await runWalkReusingBuffer(withEioAsZeros, findIntactRuns(format, segment))
+  const isWriter = follower === undefined
+  const runs = await runWalkReusingBuffer(withEioAsZeros, findIntactRuns(format, segment, isWriter))
   if (!hasUnreadableBytes) return runs
   // Those bytes may hide the link that reveals a stale block, so commits between two corrupt ranges are uncertain.
   return runs.filter(run => run.offset === contentStart || run.end === limit)

@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { health } from '../../../src/index.js'
 import { openLog } from '../../helpers/open-log.js'
 import { WatchedReads } from '../../helpers/watched-reads.js'
 
@@ -52,4 +53,36 @@ test.each([4096, 65_536])('paging reports %i stale bytes, and returns no stale e
 test.each([160, 300])('a reverse page that starts at entry %i reports stale bytes', async to => {
   await using wal = await openWithStaleBytes(to - 9, 4096)
   await expect(wal.replay({ reverse: true, to, limit: 20 }).toArray()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
+})
+
+/** Opens a writer, and replaces its active segment with that of a diverged copy, from the commit of entry `index` on. */
+async function openWithStaleEnd(index: number) {
+  async function write(fs: SimulatedFileSystem, text: string) {
+    const wal = await openLog(fs)
+    const starts: number[] = []
+    for (let commit = 0; commit < 12; commit++) {
+      starts.push(wal.segments().at(-1)!.bytes)
+      await wal.append(text)
+    }
+    return { wal, start: starts[index - 1]!, path: wal.segments().at(-1)!.path }
+  }
+  const fs = new SimulatedFileSystem()
+  await (await openLog(fs)).close()
+  const copy = fs.killImage({ seed: 0 })
+  await (await write(copy, 'stale')).wal.close()
+  const { wal, start, path } = await write(fs, 'fresh')
+  const bytes = fs.contents(path)
+  copy.contents(path).copy(bytes, start, start)
+  fs.place(path, bytes)
+  return wal
+}
+
+test.each([1, 10, 12])('a writer refuses its newest entry if the commits are stale from entry %i on', async index => {
+  await using wal = await openWithStaleEnd(index)
+  await expect(wal.replay({ reverse: true, limit: 1 }).toArray()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
+  expect(health(wal).ok).toBe(false)
+
+  // A short range verifies only single entries, so it depends on what the failed read has found.
+  await wal.append('fresh')
+  await expect(wal.replay({ from: 12, to: 12 }).toArray()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
 })
