@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { health } from '../../../src/index.js'
+import { followWal, health, text } from '../../../src/index.js'
 import { openLog } from '../../helpers/open-log.js'
 import { WatchedReads } from '../../helpers/watched-reads.js'
 
@@ -55,7 +55,7 @@ test.each([160, 300])('a reverse page that starts at entry %i reports stale byte
   await expect(wal.replay({ reverse: true, to, limit: 20 }).toArray()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
 })
 
-/** Opens a writer, and replaces its active segment with that of a diverged copy, from the commit of entry `index` on. */
+/** Opens a writer and a follower, and replaces the active segment with that of a diverged copy, from the commit of entry `index` on. */
 async function openWithStaleEnd(index: number) {
   async function write(fs: SimulatedFileSystem, text: string) {
     const wal = await openLog(fs)
@@ -71,18 +71,31 @@ async function openWithStaleEnd(index: number) {
   const copy = fs.killImage({ seed: 0 })
   await (await write(copy, 'stale')).wal.close()
   const { wal, start, path } = await write(fs, 'fresh')
+  const follower = await followWal(wal.directory, { fileSystem: fs, encoding: text() })
+  await follower.get(12) // It now knows each commit's offset, and need not scan from the start.
   const bytes = fs.contents(path)
   copy.contents(path).copy(bytes, start, start)
   fs.place(path, bytes)
-  return wal
+  return { wal, follower }
 }
 
 test.each([1, 10, 12])('a writer refuses its newest entry if the commits are stale from entry %i on', async index => {
-  await using wal = await openWithStaleEnd(index)
+  const opened = await openWithStaleEnd(index)
+  await using wal = opened.wal
+  await using _ = opened.follower
   await expect(wal.replay({ reverse: true, limit: 1 }).toArray()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
   expect(health(wal).ok).toBe(false)
 
   // A short range verifies only single entries, so it depends on what the failed read has found.
   await wal.append('fresh')
   await expect(wal.replay({ from: 12, to: 12 }).toArray()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
+})
+
+test('a follower that reads its newest entry notices that stale commits do not link to the earlier ones', async () => {
+  const opened = await openWithStaleEnd(10)
+  await using _ = opened.wal
+  await using follower = opened.follower
+  expect(health(follower).ok).toBe(true)
+  await Promise.allSettled([follower.replay({ reverse: true, limit: 1 }).toArray()])
+  expect(health(follower).ok).toBe(false)
 })
