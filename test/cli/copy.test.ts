@@ -42,7 +42,8 @@ async function corrupt(directory: string, text: string): Promise<void> {
 
 /** Stores in 'crashed' what the open log would leave if it were killed before it could replace `watermark`. */
 function crashWith(watermark: Buffer): void {
-  cpSync('log', 'crashed', { recursive: true, filter: path => !/lock[^\\/]*$/.test(path) })
+  // The writer publishes its caches in the background, and can rename a temporary file during the copy.
+  cpSync('log', 'crashed', { recursive: true, filter: path => !path.endsWith('.tmp') && !/lock[^\\/]*$/.test(path) })
   writeFileSync('crashed/watermark', watermark)
   writeFileSync('crashed/lock', '')
 }
