@@ -51,7 +51,7 @@ describe('a damaged slot', () => {
     const { wal, fs, consumer } = await setup()
     await wal.truncateAfter(3)
     await fill(wal, 6)
-    await consumer.seek(7)
+    await consumer.seek({ position: await wal.entryId(6) })
     expect(await nextAfterDamage(fs)).toEqual([7, 7])
   })
 
