@@ -19,6 +19,8 @@ interface Examination {
   /** Later entries were appended since. */
   readonly lastIndex: number
   readonly intactRuns: readonly IntactRun[]
+  /** The examination that will replace this one. Concurrent reads share it. */
+  next?: Promise<void>
 }
 
 /**
@@ -71,9 +73,10 @@ export class CorruptSegments {
       if (segment === undefined || this.nextCorruptIndex(segment, index) > index) continue
 
       // The fault may have been transient, such as a stale page cache.
-      const { failure } = this.#examined.get(segment)!
-      await this.examine(failure)
-      if (this.nextCorruptIndex(segment, index) === index) throw unreadable(failure, index)
+      const last = this.#examined.get(segment)!
+      last.next ??= this.examine(last.failure)
+      await last.next
+      if (this.nextCorruptIndex(segment, index) === index) throw unreadable(last.failure, index)
     }
   }
 }

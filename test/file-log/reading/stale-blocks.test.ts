@@ -1,6 +1,7 @@
 // A stale block comes from a diverged copy of the log. Its entries are valid, and only their commits show the fault.
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { CorruptSegments } from '../../../src/file-log/reading/corrupt-segments.js'
 import { type Entry, followWal, text, type WalError } from '../../../src/index.js'
 import { withOverrides } from '../../../src/util/overrides.js'
 import { directory, openLog } from '../../helpers/open-log.js'
@@ -140,4 +141,18 @@ it('still refuses stale commits once EIO hides the link that revealed them', asy
   expect(await outcomeOf(wal.replay())).toEqual(failsAfter(150))
   badBlock.end = 170 << 10
   expect(await outcomeOf(wal.replay({ from: 2000, to: 2005 }))).toEqual(failsAfter(0))
+})
+
+it('refuses reads by key that resume in a stale block, with one examination for all that run at once', async () => {
+  const { fs, mend } = await withStaleEntries(152, 161, 1500)
+  await using wal = await openLog(fs)
+  expect(await outcomeOf(wal.replay({ key }))).toEqual(failsAfter(150))
+
+  using examine = vi.spyOn(CorruptSegments.prototype, 'examine')
+  const resume = () => outcomeOf(wal.replay({ key, from: 151 }))
+  expect(await Promise.all(Array.from({ length: 20 }, resume))).toEqual(Array(20).fill(failsAfter(0)))
+  expect(examine.mock.calls.length).toBeLessThan(10)
+
+  await mend()
+  expect(await resume()).toEqual({ fresh: 1350, stale: 0, code: 'no error' })
 })
