@@ -46,13 +46,12 @@ export function failUnfinished(stream: Writable, error: Error | null, callback: 
  * _destroy() calls this.
  */
 export function failPipelineAtOnce(stream: Writable, error: NodeJS.ErrnoException | null): void {
-  if (error?.code !== 'ERR_STREAM_DESTROYED' || !isAwaited(stream)) return
+  // A source can fail with this code too, as after a write to a destroyed socket. That error takes the usual way.
+  if (error?.code !== 'ERR_STREAM_DESTROYED' || !/call pipe/.test(error.message) || !isAwaited(stream)) return
 
-  // A source can fail with this code too, as after a write to a destroyed socket. That error is kept.
-  const isFromPipeline = /call pipe/.test(error.message)
   const message =
     'A source or stage of the pipeline failed without a reason, as with a bare reject() or abort(), so the input is incomplete. Fail with an Error to see the cause.'
-  emitErrorOnce(stream, isFromPipeline ? namedError('Error', error.code, message, { cause: error }) : error)
+  emitErrorOnce(stream, namedError('Error', error.code, message, { cause: error }))
 }
 
 function isAwaited(stream: Writable): boolean {
