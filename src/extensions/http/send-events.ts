@@ -12,7 +12,8 @@ import { onAbort } from '../../util/abort.js'
 
 /**
  * Options of `sendEvents()`: those of `readable({ as: 'sse' })`, except `to` and `live`. To end a feed, use `until`.
- * `lastEventId` applies only if the request has no `Last-Event-ID` header.
+ * `lastEventId` applies only if the request has no `Last-Event-ID` header. It defaults to the URL's parameter of that
+ * name, so pass null to ignore the URL.
  */
 export type SendEventsOptions<T> = Omit<ReadableOptions<T>, 'as' | 'to' | 'live'>
 
@@ -64,7 +65,8 @@ export async function sendEvents<T>(
     // One HTTP/1.1 connection can queue hundreds of requests, and each would fill a buffer while it waits for its turn.
     if (reply.isQueued) return reply.askToRetry()
 
-    const lastEventId = request.headers['last-event-id'] || options?.lastEventId || null
+    const { lastEventId: fallback = idInUrl(request.url) } = options ?? {}
+    const lastEventId = request.headers['last-event-id'] || fallback || null
     if (lastEventId !== null && !isEventId(lastEventId)) return reply.end(400)
 
     const feed = wal.readable({ ...options, as: 'sse', lastEventId })
@@ -80,6 +82,11 @@ export async function sendEvents<T>(
     reply.end(500)
     throw error
   }
+}
+
+/** Polyfills of EventSource send their id there instead of the header. Any other value belongs to the application. */
+function idInUrl(url = ''): string | undefined {
+  return new URLSearchParams(url.replace(/^[^?]*/, '')).getAll('lastEventId').findLast(isEventId)
 }
 
 function checkArguments<T>(wal: ReadableWal<T>, options: ReadableOptions<T> | undefined): WalInternals {

@@ -42,6 +42,23 @@ describe.each<[Kind, Protocol]>([
     expect(t.pending).toBe(3)
   })
 
+  it('resumes after the last id in the URL, unless the header or the options have one', async () => {
+    await using t = await setUp()
+    const ids = (await t.receive(3)).ids()
+    let query = `back=/a?b&lastEventId=${ids[0]}&lastEventId=${ids[1]}`
+    t.before = request => void (request.url = `/?${query}`)
+    expect((await t.receive(1)).ids()).toEqual(ids.slice(2))
+    expect((await t.receive(2, withId(ids[0]))).ids()).toEqual(ids.slice(1))
+    t.options = { lastEventId: ids[0] }
+    expect((await t.receive(2)).ids()).toEqual(ids.slice(1))
+    t.options = { lastEventId: null }
+    expect((await t.receive(3)).ids()).toEqual(ids)
+
+    t.options = {}
+    query = 'lastEventId=2&note=%'
+    expect((await t.receive(3)).ids()).toEqual(ids)
+  })
+
   it('answers 400 to a malformed id, and 410 to one that is forged or too early', async () => {
     await using t = await setUp()
     const id = (await t.receive(3)).ids()[0]!
