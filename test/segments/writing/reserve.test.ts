@@ -66,6 +66,29 @@ describe('the reserve on a full disk', () => {
   })
 })
 
+describe('a large reserve', () => {
+  const reserveBytes = 4 << 20
+
+  it.each([1, 4])('exposes little to other programs when %i checkpoints use it at once', async length => {
+    const fs = new SimulatedFileSystem()
+    await using wal = await open(fs, reserveBytes)
+    fs.capacityBytes = fs.usedBytes
+    await Promise.all(Array.from({ length }, (_, i) => wal.consumer(`job-${i}`).checkpoint()))
+    expect(await reservedBytes(fs)).toBe(reserveBytes - (64 << 10))
+  })
+
+  it('gives a recovery more than one file', async () => {
+    const before = new SimulatedFileSystem()
+    const wal = await openLog(before, { clock: new ManualClock(), reserveBytes, sync: 'never' })
+    await wal.append('x'.repeat(3.5 * 2 ** 20))
+    const fs = before.kill()
+    fs.capacityBytes = fs.usedBytes
+
+    await using recovered = await open(fs, reserveBytes)
+    expect(recovered.lastIndex).toBe(1)
+  })
+})
+
 describe('a reserve that is larger than the disk', () => {
   it.each([768 << 10, 4 << 20])('leaves space for appends, with %i bytes', async reserveBytes => {
     await using wal = await open(smallDisk(), reserveBytes)
