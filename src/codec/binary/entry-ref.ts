@@ -1,3 +1,4 @@
+import { createEntry } from '../../core/entry.js'
 import type { Entry } from '../../core/types/entries.js'
 import { type BufferLocation, BufferView } from '../bytes/buffers.js'
 import type { Window } from '../bytes/memory.js'
@@ -60,8 +61,11 @@ export class EntryRef implements Entry<Buffer> {
   /** Returns an ordinary entry whose data is still to be set. */
   toEntry(): Entry<unknown> {
     const { index, term, timestamp, checksum, key } = this
-    if (key === undefined) return { index, term, timestamp, data: undefined, checksum }
-    return { index, term, timestamp, data: undefined, checksum, key, version: versionOf(this) }
+    const entry = createEntry(index, term, timestamp, undefined, checksum)
+    if (key === undefined) return entry
+    entry.key = key
+    entry.version = versionOf(this)
+    return entry
   }
 
   /** The data is followed by zeros up to a whole word. */
