@@ -35,9 +35,8 @@ export interface WalOptions {
    * Additional rotation conditions: an entry count, an age in milliseconds, or each value emitted by `trigger` (an RxJS
    * Observable or an AsyncIterable). Default: none.
    *
-   * A triggered rotation falls after the entries that the log has accepted. To place it at an exact entry, let an
-   * Observable emit from the `'data'` event of the stream that is piped into the log. Pause that stream first, because
-   * the listener would start it.
+   * A triggered rotation falls after the entries that the log has accepted. To place it at an exact entry, call a
+   * Subject from a generator that comes directly before `writable()` in the pipeline. That is not exact on a shared log.
    *
    * If the log is paused, it rotates when the pause ends. A trigger that throws fires no more, and is logged at `error`
    * unless it throws an `AbortError`. A stream or an iterator serves only one open, because `close()` ends it.
