@@ -5,11 +5,12 @@
 //
 // A line of the file looks like {"time":"2010-01-01T01:00:00Z","celsius":4.1}. Without arguments, it records a sample.
 // Before Node.js 24, run it with `npx tsx`. To adapt it, see the lists at the end.
+// For a source that cannot start over, such as a socket, copy recipes/live-recorder.ts instead.
 import { createReadStream, mkdirSync, writeFileSync } from 'node:fs'
 import { pipeline } from 'node:stream/promises'
-import { auditTime, concatMap, distinctUntilChanged, fromEvent, lastValueFrom, scan, takeUntil } from 'rxjs'
-import { type Entry, json, lines, openWal, snapshotStore } from 'walrus-wal'
-import { observe } from 'walrus-wal/rxjs'
+import { distinctUntilChanged, firstValueFrom, lastValueFrom, Subject } from 'rxjs'
+import { json, lines, openWal, snapshotStore } from 'walrus-wal'
+import { scanLog } from 'walrus-wal/rxjs'
 import { z } from 'zod'
 
 const SAVE_INTERVAL_MS = 100
@@ -18,8 +19,7 @@ const REPLAYED_ENTRIES = 3
 const schema = z.object({ time: z.iso.datetime(), celsius: z.number() })
 
 type Reading = z.infer<typeof schema>
-type Totals = { count: number; sum: number }
-type View = { lastIndex: number; days: Map<string, Totals> }
+type Totals = Map<string, { count: number; sum: number }>
 
 // The sample gets a log of its own, so that it never mixes with your readings.
 const defaultDirectory = process.argv[2] === undefined ? 'data/sample-weather' : 'data/weather'
@@ -32,70 +32,58 @@ function dayOf(reading: Reading): string {
   return reading.time.slice(0, 'YYYY-MM-DD'.length)
 }
 
-// A 'data' listener starts its stream, and what flows before pipeline() is lost. So pause the stream first.
-const readings = lines({ as: 'json' }).pause()
-const newDay = fromEvent(readings, 'data', dayOf).pipe(distinctUntilChanged())
+const days = new Subject<string>()
+const newDay = days.pipe(distinctUntilChanged())
 
 await using wal = await openWal(`${directory}/log`, {
-  encoding: json({ schema }),
+  // The log checks each record, and stores it as it came. `upcast` applies the schema's conversions to what you read.
+  encoding: json({ schema, upcast: stored => schema.parse(stored) }),
   rotation: { trigger: newDay },
   retention: { maxBytes: 256 * 1024, holdForConsumers: ['daily'] }, // The bound on disk.
   highWaterMark: 16 * 1024, // The bound in memory, in bytes.
 })
 
-// This consumer reads nothing. It only marks a position, and the log keeps every entry after that.
-// When those entries fill the log, the import waits until the hold moves.
-const hold = wal.consumer('daily')
-
 // 2. Pipe the file into the log.
+
+// Keep this stage directly before the log, so that each rotation falls just before its reading.
+async function* announceDays(records: AsyncIterable<unknown>) {
+  for await (const record of records) {
+    const { success, data } = schema.safeParse(record)
+    if (success) days.next(dayOf(data))
+    yield record // The log refuses an invalid one, and reports its number.
+  }
+}
 
 async function importFile(): Promise<void> {
   // Each run reads the whole file. The log counts a producer's records, and skips those that it has stored before.
   const sink = wal.writable({ producer: { id: 'readings' } })
-  await pipeline(createReadStream(file), readings, sink)
+  await pipeline(createReadStream(file), lines({ as: 'json' }), announceDays, sink)
 }
 
 // 3. Tail the log into a view. A snapshot saves the totals with their last index, so a restart resumes exactly there.
 
-const snapshots = snapshotStore<View>(`${directory}/snapshots`)
-
-// This changes the view in place, so that the rest of the program sees the current totals.
-function addReading(view: View, { index, data }: Entry<Reading>): View {
-  const day = dayOf(data)
-  const { count, sum } = view.days.get(day) ?? { count: 0, sum: 0 }
-  view.days.set(day, { count: count + 1, sum: sum + data.celsius })
-  view.lastIndex = index
-  return view
+// To ignore a reading, return the totals unchanged.
+function addReading(totals: Totals, reading: Reading): Totals {
+  const day = dayOf(reading)
+  const { count, sum } = totals.get(day) ?? { count: 0, sum: 0 }
+  return totals.set(day, { count: count + 1, sum: sum + reading.celsius })
 }
 
-// The view keeps changing, but save() copies it at the call. The log may delete only the entries in that copy.
-async function saveAndRelease(view: View): Promise<void> {
-  const { position } = await snapshots.save(wal, view.lastIndex, view)
-  await snapshots.prune(wal)
-  await hold.seek({ position })
-}
+// An Observable of the totals. It runs while it has a subscriber.
+const projection = scanLog(wal, {
+  initial: () => new Map(),
+  evolve: addReading,
+  snapshots: snapshotStore<Totals>(`${directory}/snapshots`),
+  saveIntervalMs: SAVE_INTERVAL_MS,
+  hold: wal.consumer('daily'), // The log keeps every entry after the last snapshot. If those fill it, the import waits.
+})
 
-async function loadView(): Promise<View> {
-  const snapshot = await snapshots.load(wal)
-  const view = snapshot?.state ?? { lastIndex: 0, days: new Map() }
-  // If the last run died between saving and releasing, a full log would otherwise stay full forever.
-  await saveAndRelease(view)
-  return view
-}
+// 4. Run both until the file is stored. An error in either ends the program.
 
-const view = await loadView()
-const projection = observe(wal, { from: view.lastIndex + 1 }).pipe(
-  scan(addReading, view),
-  auditTime(SAVE_INTERVAL_MS),
-  concatMap(saveAndRelease),
-)
+await Promise.race([importFile(), lastValueFrom(projection)])
+const rows = await firstValueFrom(projection) // Waits until the view has every stored reading.
 
-// 4. Run the import and the projection together, until the whole file is in a snapshot. An error in either ends both.
-
-const finished = importFile().then(() => hold.waitForCaughtUp())
-await lastValueFrom(projection.pipe(takeUntil(finished)), { defaultValue: undefined })
-
-for (const [day, { count, sum }] of view.days) {
+for (const [day, { count, sum }] of rows) {
   console.log(`${day}: ${count} readings, mean ${(sum / count).toFixed(3)} °C`)
 }
 
@@ -119,16 +107,12 @@ function writeSampleFile(): string {
   return path
 }
 
-// To record other data, change `schema`, dayOf(), the view and addReading():
-// - Keep all state in the view, as plain data, including windows that are still open. A restart loses what other
-//   variables hold, and what operators such as bufferCount() or pairwise() hold.
-// - To ignore an entry, only set `lastIndex` in addReading(). Behind a filter(), the hold would stop moving.
-// - `readings` can be any stream of objects, such as a CSV parser. It must come directly before `sink`, or the
-//   rotations come too early.
-// - Sort the input by time, because every change of the day starts a segment. dayOf() runs before the schema's check.
-// - Every run must produce the same records in the same order. The file may grow between runs. A file of further
-//   readings needs another producer id. A corrected file needs a new directory, or its readings would count twice.
-// - Leave out `producer` for a source that cannot start over, such as a socket.
+// To record other data, change `schema`, dayOf(), Totals and addReading():
+// - Keep all state in the view, as plain data, including windows that are still open. A restart loses everything else.
+// - Sort the input by time, because every change of the day starts a segment.
+// - Every run must produce the same records in the same order, but the file may grow by whole records. If its last
+//   line can be unfinished, pass `unterminated: 'drop'` to lines(). Give a CSV parser only finished files.
+// - A file of further readings needs another producer id. To correct a stored reading, import into a new directory.
 //
 // Before you go to production:
 // - Raise the two bounds, which are tiny here. Each save writes the whole view, so raise SAVE_INTERVAL_MS too.

@@ -7,21 +7,9 @@
 // - Run only one copy of the projection at a time. While it is down, the log fills up and pauses.
 import { readFile, rename, writeFile } from 'node:fs/promises'
 import { pipeline } from 'node:stream/promises'
-import {
-  auditTime,
-  BehaviorSubject,
-  concatMap,
-  exhaustMap,
-  filter,
-  finalize,
-  firstValueFrom,
-  interval,
-  map,
-  scan,
-  tap,
-} from 'rxjs'
-import { type Entry, followWal, json, openWal, snapshotStore, type WalConsumer, type WalFollower } from 'walrus-wal'
-import { observe } from 'walrus-wal/rxjs'
+import { exhaustMap, firstValueFrom, interval, map } from 'rxjs'
+import { followWal, json, openWal, snapshotStore, type WalConsumer, type WalFollower } from 'walrus-wal'
+import { scanLog } from 'walrus-wal/rxjs'
 
 const LOG_DIRECTORY = 'data/takings/log'
 const SNAPSHOT_DIRECTORY = 'data/takings/snapshots'
@@ -30,15 +18,9 @@ const SAVE_INTERVAL_MS = 100
 const POLL_INTERVAL_MS = 100
 
 type Sale = { cents: number }
-type View = { lastIndex: number; cents: number }
+type View = { cents: number }
 
 // In the projection's process
-
-function addSale(view: View, { index, data }: Entry<Sale>): View {
-  view.cents += data.cents
-  view.lastIndex = index
-  return view
-}
 
 // The file needs no fsync: if a power loss leaves it old or empty, the log only keeps more entries.
 async function publishPosition(position: string): Promise<void> {
@@ -46,36 +28,16 @@ async function publishPosition(position: string): Promise<void> {
   await rename(`${POSITION_FILE}.new`, POSITION_FILE)
 }
 
-/** Returns a query, and an Observable that keeps the view current. Subscribe to it once. */
-async function loadProjection(follower: WalFollower<Sale>) {
-  const snapshots = snapshotStore<View>(SNAPSHOT_DIRECTORY)
-
-  async function saveAndPublish(view: View): Promise<void> {
-    const { position } = await snapshots.save(follower, view.lastIndex, view)
-    await snapshots.prune(follower)
-    await publishPosition(position)
-  }
-
-  const snapshot = await snapshots.load(follower)
-  const view = snapshot?.state ?? { lastIndex: 0, cents: 0 }
-  await saveAndPublish(view) // The last run may have died between saving and publishing.
-
-  const reached = new BehaviorSubject(view.lastIndex)
-  const projection = observe(follower, { from: view.lastIndex + 1 }).pipe(
-    scan(addSale, view),
-    tap(({ lastIndex }) => reached.next(lastIndex)),
-    auditTime(SAVE_INTERVAL_MS),
-    concatMap(saveAndPublish),
-    finalize(() => reached.complete()), // Queries reject once the view has stopped.
-  )
-
-  // Read the view just as it reaches the goal. At other times, it can include half of an atomic batch.
-  function totalCents(): Promise<number> {
-    const goal = follower.committedIndex
-    const caughtUp = reached.pipe(filter(index => index >= goal))
-    return firstValueFrom(caughtUp.pipe(map(() => view.cents)))
-  }
-
+/** Returns a query, and an Observable that keeps the view current. */
+function createProjection(follower: WalFollower<Sale>) {
+  const projection = scanLog(follower, {
+    initial: () => ({ cents: 0 }),
+    evolve: (view, sale) => ({ cents: view.cents + sale.cents }),
+    snapshots: snapshotStore<View>(SNAPSHOT_DIRECTORY),
+    saveIntervalMs: SAVE_INTERVAL_MS,
+    hold: { name: 'takings', seek: ({ position }) => publishPosition(position) },
+  })
+  const totalCents = () => firstValueFrom(projection.pipe(map(view => view.cents)))
   return { totalCents, projection }
 }
 
@@ -121,7 +83,7 @@ const following = followPosition(hold).subscribe()
 
 // The projection, which belongs in the second process. An error in the view or a snapshot ends that process.
 const follower = await followWal(LOG_DIRECTORY, { encoding: json<Sale>(), waitForLog: true })
-const { totalCents, projection } = await loadProjection(follower)
+const { totalCents, projection } = createProjection(follower)
 const projecting = projection.subscribe()
 
 await pipeline([{ cents: 250 }, { cents: 400 }], wal.writable())

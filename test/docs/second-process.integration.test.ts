@@ -23,7 +23,7 @@ const SETUP = `
 
   async function startProjection() {
     const follower = await followWal(LOG_DIRECTORY, { encoding: json(), waitForLog: true })
-    const { totalCents, projection } = await loadProjection(follower)
+    const { totalCents, projection } = createProjection(follower)
     return { totalCents, follower, subscription: projection.subscribe() }
   }`
 
@@ -35,9 +35,10 @@ async function run(code: string, workload: string) {
 }
 
 it('stays exact if the writer is killed, and the projection between saving and publishing', async () => {
-  const publish = 'await publishPosition(position)'
-  const cwd = writeProgram(`${replaceOnce(recipe, publish, `reach(view.lastIndex); ${publish}`)}${SETUP}
+  const publish = 'await writeFile('
+  const cwd = writeProgram(`${replaceOnce(recipe, publish, `reach(newestSnapshot()); ${publish}`)}${SETUP}
     const [role, killAt] = process.argv.slice(2)
+    const newestSnapshot = () => Math.max(...fs.readdirSync(SNAPSHOT_DIRECTORY).map(name => parseInt(name) || 0))
     const reach = index => index >= Number(killAt) && process.kill(process.pid, 'SIGKILL')
     if (role === 'writer') {
       const wal = await openWal(LOG_DIRECTORY, options)
@@ -80,8 +81,8 @@ const RESTORE = `
   await pipeline(sales(20, 1), wal.writable())
   await wal.backup('backup')
   await pipeline(sales(80, 1), wal.writable())
-  await snapshotStore(SNAPSHOT_DIRECTORY).save(wal, 100, { lastIndex: 100, cents: 100 })
-  await loadProjection(wal)
+  const saved = await snapshotStore(SNAPSHOT_DIRECTORY).save(wal, 100, { cents: 100 })
+  await publishPosition(saved.position)
   await wal.close()
   fs.rmSync(LOG_DIRECTORY, { recursive: true })
   fs.renameSync('backup', LOG_DIRECTORY)
@@ -112,7 +113,7 @@ it('loses entries after that restore if it passes an index', async () => {
     replaceOnce(recipe, 'hold.seek({ position })', 'hold.checkpoint(100)'),
     `${RESTORE}
     await until(() => wal.firstIndex > 21)
-    await startProjection().catch(error => console.log(error.code))`,
+    await createProjection(wal).totalCents().catch(error => console.log(error.code))`,
   )
   expect(stdout).toBe('WAL_TRUNCATED\n')
 })
@@ -156,9 +157,10 @@ it.each([
     await once(wal, 'pause')
     const follower = await followWal('/log', { encoding: json(), fileSystem })
     await follower.catchUp()
-    const { projection } = await loadProjection(follower)
+    await storeOn(fileSystem).save(follower, 0, { cents: 0 })
+    const { projection } = createProjection(follower)
 
-    // The next snapshot gets its name, but the fsync of its directory never finishes.
+    // The first snapshot with entries gets its name, but the fsync of its directory never finishes.
     let isStuck = false
     fileSystem.slow = ({ kind, path }) => {
       if (!/sync/i.test(kind) || path !== '/snapshots') return
@@ -182,10 +184,10 @@ it.each([
 
 it("resumes the guide's projection on a follower from its snapshot after a kill", async () => {
   const code = sample('guides/projections.md', 'sales-snapshots')
-  const cwd = writeProgram(replaceOnce(code, 'auditTime(10_000)', 'auditTime(10)'))
+  const cwd = writeProgram(replaceOnce(code, '10_000', '10'))
   const wal = await openWal(join(cwd, 'projected-sales'), { encoding: json() })
   onTestFinished(() => wal.close())
-  const snapshots = snapshotStore(join(cwd, 'sales-snapshots'))
+  const snapshots = snapshotStore(join(cwd, 'sales-snapshots'), { revision: 1 })
   for (const total of [2, 4]) {
     const program = startProgram(cwd, 'main.mjs')
     const index = await wal.append({ item: 'tea', quantity: 2 })
@@ -202,7 +204,7 @@ const startInsideBatch = (log: string, snapshots: string, state: string) => `
   await appendBatches(5000)
   await snapshotStore(${snapshots}).save(wal, 1, ${state})
 
-  async function printAnswers(query, subscription) {
+  async function printAnswers(query, subscription, follower) {
     const answers = []
     for (let round = 0; round < 30; round++) {
       answers.push(query())
@@ -210,6 +212,7 @@ const startInsideBatch = (log: string, snapshots: string, state: string) => `
     }
     console.log([...new Set(await Promise.all(answers))].join())
     subscription.unsubscribe()
+    await follower.close()
     await query().catch(() => console.log('stopped'))
   }
 `
@@ -217,9 +220,9 @@ const startInsideBatch = (log: string, snapshots: string, state: string) => `
 it('answers only at the end of a batch, and rejects a query once the view has stopped', async () => {
   const { stdout } = await run(
     recipe,
-    `${startInsideBatch('LOG_DIRECTORY', 'SNAPSHOT_DIRECTORY', '{ lastIndex: 1, cents: 1 }')}
-    const { totalCents, subscription } = await startProjection()
-    await printAnswers(totalCents, subscription)`,
+    `${startInsideBatch('LOG_DIRECTORY', 'SNAPSHOT_DIRECTORY', '{ cents: 1 }')}
+    const { totalCents, subscription, follower } = await startProjection()
+    await printAnswers(totalCents, subscription, follower)`,
   )
   expect(stdout).toBe('0\nstopped\n')
 })
@@ -228,8 +231,8 @@ it("answers only at the end of a batch in the guide's projection, and rejects a 
   const [view] = sample('guides/projections.md', 'sales-snapshots').split('await lastValueFrom(')
   const { stdout } = await run(
     `import { openWal } from 'walrus-wal'
-    ${startInsideBatch("'projected-sales'", "'sales-snapshots'", "new Map([['tea', 1]])")}${view}`,
-    `\nawait printAnswers(() => soldOf('tea'), saving.subscribe())`,
+    ${startInsideBatch("'projected-sales'", "'sales-snapshots', { revision: 1 }", "new Map([['tea', 1]])")}${view}`,
+    `\nawait printAnswers(() => soldOf('tea'), projection.subscribe(), follower)`,
   )
   expect(stdout).toBe('0\nstopped\n')
 })

@@ -7,7 +7,6 @@ import { basename, join } from 'node:path'
 const TICK_MS = 50
 /** Gives a source that ignores backpressure the time to run ahead. */
 const REST_TICKS = 6
-const DEADLOCK_TICKS = 40
 const LOG = 'data/log'
 
 const { moment, target, total } = JSON.parse(fs.readFileSync('plan.json', 'utf8'))
@@ -64,7 +63,6 @@ fs.link = (from, to, done) =>
     done(error)
   })
 
-let hasWaited = false
 fs.rename = (from, to, done) => {
   if (!to.endsWith('.snapshot')) return rename(from, to, done)
   const index = Number.parseInt(basename(to), 10)
@@ -72,26 +70,21 @@ fs.rename = (from, to, done) => {
   // The snapshot never completes, so the projection is stuck.
   if (isDue('paused') || isDue('source read')) return void watch.ref()
   rename(from, to, error => {
-    if ((hasWaited && index === committed) || isDue('after snapshot', index)) die()
+    if ((isDue('saved while paused') && isPaused && index === committed) || isDue('after snapshot', index)) die()
     done(error)
   })
 }
 
-// Holds back the timer of auditTime() until the log is full, so that the next snapshot has every stored entry.
+// Holds back the timer between two saves until the log is full, so that the next snapshot has every stored entry.
 const { setInterval } = globalThis
 globalThis.setInterval = (callback, ...rest) => {
   const isOfRxjs = new Error().stack.includes('intervalProvider')
   if (!isOfRxjs || !isDue('saved while paused')) return setInterval(callback, ...rest)
-  return setInterval(() => {
-    if (!isAtRest()) return
-    hasWaited = true
-    callback()
-  }, TICK_MS)
+  return setInterval(() => {}, ...rest)
 }
 
 const watch = setInterval(() => {
   quietTicks++
   if (isDue('paused') && isAtRest()) die()
   if (moment === 'source read' && isPaused && isSourceRead) die()
-  if (moment === 'deadlock' && isPaused && quietTicks >= DEADLOCK_TICKS) die()
 }, TICK_MS).unref()

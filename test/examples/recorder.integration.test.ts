@@ -15,7 +15,7 @@ const MOMENTS = ['commit', 'new segment', 'before snapshot', 'after snapshot', '
 
 type Reading = { time: string; celsius: number }
 type Edit = [from: string, to: string]
-type Moment = (typeof MOMENTS)[number] | 'source read' | 'deadlock'
+type Moment = (typeof MOMENTS)[number] | 'source read'
 
 /** What recorder-probe.mjs reports: the files of the log at each commit, and the state at a kill. */
 interface ProbeEvent {
@@ -164,18 +164,31 @@ describe('the recorder, on a year of weather', () => {
   })
 
   it('ends with the error of a projection that fails while the log is full', async () => {
-    const failure = "concatMap(() => new Promise((_, reject) => wal.on('pause', () => reject(Error('no ' + 'view')))))"
-    await new Recorder(year, ['concatMap(saveAndRelease)', failure]).expectError('no view')
+    const hold =
+      "{ name: 'daily', seek: () => new Promise((_, reject) => wal.on('pause', () => reject(Error('no ' + 'view')))) }"
+    await new Recorder(year, ["wal.consumer('daily')", hold]).expectError('no view')
+  })
+})
+
+describe('an edited recorder', () => {
+  it("applies its schema's conversions", async () => {
+    const asText = firstDays(2).map(({ time, celsius }) => ({ time, celsius: `${celsius}` as never }))
+    const recorder = new Recorder(asText, ['z.number()', 'z.coerce.number()'])
+    expect(await recorder.finish()).toBe(expectedOutput(firstDays(2)))
+  })
+
+  it('goes on rotating after a record that it skips', async () => {
+    const recorder = new Recorder(firstDays(3), ['{ producer:', '{ onInvalid() {}, producer:'])
+    writeFileSync(recorder.path('input'), `{"status":"up"}\n${ndjson(firstDays(3))}`)
+    await recorder.expectExact()
+    expect(recorder.daysInsideASegment()).toEqual([])
   })
 })
 
 describe('a broken copy of the recorder', () => {
-  it.each<[string, Edit]>([
-    ['has no producer', NO_PRODUCER],
-    ['resumes one entry early', ['view.lastIndex + 1', 'view.lastIndex || 1']],
-  ])('counts readings twice if it %s', async (_, edit) => {
-    const recorder = new Recorder(firstDays(2), edit)
-    await recorder.killAt('after snapshot')
+  it('counts readings twice if it has no producer', async () => {
+    const recorder = new Recorder(firstDays(2), NO_PRODUCER)
+    await recorder.expectExact()
     recorder.setInput(firstDays(3))
     expect(await recorder.finish()).not.toBe(expectedOutput(firstDays(3)))
   })
@@ -195,12 +208,6 @@ describe('a broken copy of the recorder', () => {
   it('reads its whole source into a full log with the default highWaterMark', async () => {
     const recorder = new Recorder(year, ['highWaterMark: 16 * 1024,', ''])
     expect(await recorder.killAt('source read')).toEqual({ isPaused: true, bytesRead: ndjson(year).length })
-  })
-
-  it('deadlocks after a kill if it does not release at the start', async () => {
-    const recorder = new Recorder(firstDays(60), ['await saveAndRelease(view);', ''])
-    await recorder.killAt('saved while paused')
-    expect(await recorder.killAt('deadlock')).toMatchObject({ isPaused: true })
   })
 })
 
@@ -249,6 +256,7 @@ describe('the recorder, with damaged files', () => {
 
   it('falls back to an older snapshot, and fails if none is usable', async () => {
     const recorder = await recordLargeDay()
+    await recorder.expectExact()
     await recorder.expectExact() // Both snapshots are now at the end of the log.
     recorder.damageSnapshots(1)
     await recorder.expectExact()

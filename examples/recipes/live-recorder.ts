@@ -1,0 +1,128 @@
+// Records a TCP feed of readings until SIGTERM, and connects again whenever the connection ends.
+// Parts 1 and 3 are those of ../6-recorder.ts. Its advice for production applies here too.
+//
+//   node live-recorder.ts [PORT] [HOST] [DIRECTORY]
+//
+// - At a stop or a broken connection, it stores every whole line that it has read from the socket.
+// - TCP does not tell the feed what was stored. So lines in transit are lost, and a crash also loses those in memory.
+//   If your source can send them again, see "Acknowledging a source" in docs/guides/exactly-once-ingestion.md.
+import { once } from 'node:events'
+import { type AddressInfo, connect, createServer } from 'node:net'
+import { addAbortSignal } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { distinctUntilChanged, firstValueFrom, lastValueFrom, Subject } from 'rxjs'
+import { json, lines, openWal, snapshotStore } from 'walrus-wal'
+import { scanLog } from 'walrus-wal/rxjs'
+import { z } from 'zod'
+
+const SAVE_INTERVAL_MS = 100
+const RECONNECT_DELAY_MS = 500
+const KEEP_ALIVE_DELAY_MS = 30_000
+
+const schema = z.object({ time: z.iso.datetime(), celsius: z.number() })
+
+type Reading = z.infer<typeof schema>
+type Totals = Map<string, { count: number; sum: number }>
+
+// Without arguments, it records a sample feed in a log of its own.
+const defaultDirectory = process.argv[2] === undefined ? 'data/sample-feed' : 'data/feed'
+const [port = await serveSampleFeed(), host = '127.0.0.1', directory = defaultDirectory] = process.argv.slice(2)
+
+const shutdown = new AbortController()
+process.on('SIGTERM', () => shutdown.abort())
+process.on('SIGINT', () => shutdown.abort())
+
+// 1. Open a bounded log that starts a new segment for each day.
+
+function dayOf(reading: Reading): string {
+  return reading.time.slice(0, 'YYYY-MM-DD'.length)
+}
+
+const days = new Subject<string>()
+const newDay = days.pipe(distinctUntilChanged())
+
+await using wal = await openWal(`${directory}/log`, {
+  // The log checks each record, and stores it as it came. `upcast` applies the schema's conversions to what you read.
+  encoding: json({ schema, upcast: stored => schema.parse(stored) }),
+  rotation: { trigger: newDay },
+  retention: { maxBytes: 256 * 1024, holdForConsumers: ['daily'] }, // The bound on disk.
+  highWaterMark: 16 * 1024, // The bound in memory, in bytes.
+})
+
+// 2. Pipe each connection into the log.
+
+// Keep this stage directly before the log, so that each rotation falls just before its reading.
+async function* announceDays(records: AsyncIterable<unknown>) {
+  for await (const record of records) {
+    const { success, data } = schema.safeParse(record)
+    if (success) days.next(dayOf(data))
+    yield record // The log refuses an invalid one, and reports its number.
+  }
+}
+
+// A pipeline that fails or is aborted discards its buffers. So this source ends normally, however its connection ends.
+async function* receive(): AsyncGenerator<Buffer> {
+  // The option `signal` of connect() would leak a listener for each connection.
+  const socket = addAbortSignal(shutdown.signal, connect(Number(port), host))
+  socket.setKeepAlive(true, KEEP_ALIVE_DELAY_MS) // Detects a feed that has lost power.
+  try {
+    yield* socket
+  } catch (error) {
+    if (!shutdown.signal.aborted) console.error(`connection failed: ${error}`)
+  }
+  // After an error, the socket's iterator leaves behind what the socket had already read.
+  for (let chunk = socket.read(); chunk !== null; chunk = socket.read()) yield chunk
+}
+
+function reportInvalid({ message }: Error): void {
+  console.error(`line skipped: ${message}`)
+}
+
+async function recordFeed(): Promise<void> {
+  while (!shutdown.signal.aborted) {
+    // A connection can begin or end inside a line. There is no `producer`, because a feed does not start over.
+    const records = lines({ as: 'json', unterminated: 'drop', onInvalid: reportInvalid })
+    await pipeline(receive, records, announceDays, wal.writable({ onInvalid: reportInvalid }))
+    if (!shutdown.signal.aborted) await sleep(RECONNECT_DELAY_MS)
+  }
+}
+
+// 3. Tail the log into a view. A snapshot saves the totals with their last index, so a restart resumes exactly there.
+
+// To ignore a reading, return the totals unchanged.
+function addReading(totals: Totals, reading: Reading): Totals {
+  const day = dayOf(reading)
+  const { count, sum } = totals.get(day) ?? { count: 0, sum: 0 }
+  return totals.set(day, { count: count + 1, sum: sum + reading.celsius })
+}
+
+// An Observable of the totals. It runs while it has a subscriber.
+const projection = scanLog(wal, {
+  initial: () => new Map(),
+  evolve: addReading,
+  snapshots: snapshotStore<Totals>(`${directory}/snapshots`),
+  saveIntervalMs: SAVE_INTERVAL_MS,
+  hold: wal.consumer('daily'), // The log keeps every entry after the last snapshot. If those fill it, the feed waits.
+})
+
+// 4. Run both until the shutdown. An error in either ends the program.
+
+await Promise.race([recordFeed(), lastValueFrom(projection)])
+const rows = await firstValueFrom(projection) // Waits until the view has every stored reading.
+
+for (const [day, { count, sum }] of rows) {
+  console.log(`${day}: ${count} readings, mean ${(sum / count).toFixed(3)} °C`)
+}
+
+/** Sends one reading on each connection, and stops the recorder when it has none left. Returns the port. */
+async function serveSampleFeed(): Promise<number> {
+  const sample = ['{"time":"2010-01-01T06:00:00Z","celsius":3.5}\n', '{"time":"2010-01-02T06:00:00Z","celsius":2}\n']
+  const server = createServer(socket => {
+    const line = sample.shift()
+    if (line === undefined) shutdown.abort()
+    else socket.end(line)
+  })
+  await once(server.listen(0, '127.0.0.1').unref(), 'listening')
+  return (server.address() as AddressInfo).port
+}
