@@ -1,7 +1,7 @@
 import { EMPTY, lastValueFrom, merge, type Observable, of, retry, takeWhile, tap, timer } from 'rxjs'
 import { describe, expect, it } from 'vitest'
 import { type Entry, followWal, text } from '../../src/index.js'
-import { type ConsumeOptions, type ConsumeProgress, consume } from '../../src/streams/rxjs/index.js'
+import { type ConsumeOptions, type ConsumeProgress, consume } from '../../src/rxjs.js'
 import { closeAfterEach, directory } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
 import { fill, indexes, open, range } from './helpers.js'

@@ -1,7 +1,7 @@
 import { from, lastValueFrom, mergeMap, takeWhile } from 'rxjs'
 import { expect, it } from 'vitest'
 import type { RunOptions } from '../../src/index.js'
-import { consume } from '../../src/streams/rxjs/index.js'
+import { consume } from '../../src/rxjs.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { serve } from '../helpers/http-server.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'

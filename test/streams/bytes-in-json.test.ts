@@ -3,7 +3,7 @@ import { lastValueFrom, of } from 'rxjs'
 import { expect, test } from 'vitest'
 import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { json, type StandardSchema, type Wal } from '../../src/index.js'
-import { appendTo } from '../../src/streams/rxjs/index.js'
+import { appendTo } from '../../src/rxjs.js'
 import { walError } from '../helpers/waiting.js'
 
 const bytes = Buffer.from('{"n":1}\n')

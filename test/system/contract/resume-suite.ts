@@ -2,7 +2,7 @@ import { lastValueFrom, toArray } from 'rxjs'
 import { describe, expect, test } from 'vitest'
 import type { ReadableWal } from '../../../src/core/types/log.js'
 import type { TailOptions } from '../../../src/core/types/reading.js'
-import { observe } from '../../../src/streams/rxjs/index.js'
+import { observe } from '../../../src/rxjs.js'
 import { walError } from '../../helpers/waiting.js'
 import { collectIndexes, type FixtureFactory } from './fixture.js'
 

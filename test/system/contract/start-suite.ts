@@ -2,7 +2,7 @@ import { Readable } from 'node:stream'
 import { firstValueFrom } from 'rxjs'
 import { expect, test } from 'vitest'
 import type { Entry, From, ReadableWal, Wal, WalError } from '../../../src/index.js'
-import { observe } from '../../../src/streams/rxjs/index.js'
+import { observe } from '../../../src/rxjs.js'
 import { turns } from '../../helpers/waiting.js'
 
 export interface ReaderSetUp {

@@ -1,7 +1,7 @@
 // Every way to read, on a writer and on a follower.
 import type { Readable } from 'node:stream'
 import { health, type ReplayOptions, type WalError, type WalFollower } from '../../../../src/index.js'
-import { observe } from '../../../../src/streams/rxjs/index.js'
+import { observe } from '../../../../src/rxjs.js'
 import { check, type Write } from '../oracle.js'
 import { idOf } from '../recover.js'
 import type { Scene } from '../scene.js'

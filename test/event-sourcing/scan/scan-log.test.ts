@@ -1,12 +1,12 @@
 import { pipeline } from 'node:stream/promises'
 import { firstValueFrom, lastValueFrom, map, type Observable, retry } from 'rxjs'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
-import { json, openWal, snapshotStore } from '../../src/index.js'
-import { type ScanLogOptions, scanLog } from '../../src/streams/rxjs/index.js'
-import { deferred } from '../../src/util/waiters.js'
-import { fakeLogger } from '../helpers/fake-logger.js'
-import { turns, until } from '../helpers/waiting.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { json, openWal, snapshotStore } from '../../../src/index.js'
+import { type ScanLogOptions, scanLog } from '../../../src/rxjs.js'
+import { deferred } from '../../../src/util/waiters.js'
+import { fakeLogger } from '../../helpers/fake-logger.js'
+import { turns, until } from '../../helpers/waiting.js'
 
 type Sale = { cents: number; note?: string }
 type Total = { cents: number }

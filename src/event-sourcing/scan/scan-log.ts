@@ -23,9 +23,9 @@ import type { WalEvents } from '../../core/types/events.js'
 import type { WalBase } from '../../core/types/log.js'
 import type { Chunk } from '../../core/types/reading.js'
 import { checkArgument, checkOptions, invalidOption, objectWith, rules } from '../../core/validate.js'
-import type { Snapshot, SnapshotStore } from '../../event-sourcing/snapshots/store.js'
+import { endWith } from '../../streams/rxjs/delivery.js'
 import { LONGEST_TIMEOUT_MS } from '../../util/clock.js'
-import { endWith } from './delivery.js'
+import type { Snapshot, SnapshotStore } from '../snapshots/store.js'
 
 /** Options for `scanLog()`. */
 export interface ScanLogOptions<T, State> {
