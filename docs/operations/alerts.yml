@@ -8,7 +8,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: '{{ $labels.log }} has no space left'
+          summary: '{{ $labels.log }} is paused by a full disk or by retention.maxBytes'
           runbook: 'docs/operations/runbook.md#the-disk-is-full'
       - alert: WalrusFailed
         expr: 'max without (status) (walrus_status{status="failed"}) == 1 or increase(walrus_failures_total[5m]) > 0'

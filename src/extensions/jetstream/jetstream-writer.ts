@@ -5,6 +5,7 @@ import { WalError } from '../../core/errors.js'
 import { applyProducerChange, type ProducerChange } from '../../core/keys.js'
 import { isClosing } from '../../core/status.js'
 import type { Holders } from '../../log/holders.js'
+import { MaxBytesError } from '../../log/writing/errors.js'
 import { LogWriter, type LogWriterConfig } from '../../log/writing/log-writer.js'
 import { isTask, type Task } from '../../log/writing/work-queue.js'
 import { systemClock } from '../../util/clock.js'
@@ -43,13 +44,12 @@ const SNAPSHOT_INTERVAL_BYTES = { idle: 512 << 10, busy: 16 << 20 }
 /** With many producers or epochs, the interval grows to this multiple of a snapshot's record. */
 const SNAPSHOT_SIZE_FACTOR = 16
 
-/** Consumers keep the log above `retention.maxBytes`. Has the code of a full disk, so one handler covers both. */
-class MaxBytesHeld extends Error {
-  readonly code = 'ENOSPC'
+/** Consumers keep the log above `retention.maxBytes`. */
+class MaxBytesHeld extends MaxBytesError {
   readonly holders: Holders
 
   constructor(holders: Holders) {
-    super('ENOSPC: retention.maxBytes reached')
+    super()
     this.holders = holders
   }
 }

@@ -4,6 +4,7 @@ import { backoffDelay } from '../../util/backoff.js'
 import type { Clock } from '../../util/clock.js'
 import { type Deferred, deferred } from '../../util/waiters.js'
 import type { EventPublisher } from '../event-publisher.js'
+import { MaxBytesError } from './errors.js'
 
 export interface DiskFullStallConfig {
   name: string
@@ -18,7 +19,11 @@ const MAX_RETRY_DELAY_MS = 5000
 /** A pause that lasts this long after its warning needs the attention of an operator. */
 const FIRST_ERROR_MS = 30_000
 const ERROR_INTERVAL_MS = 300_000
-const PAUSED = 'no space left, writes paused'
+const NO_SPACE = { paused: 'no space left, writes paused', resumed: 'disk space available, writes resumed' }
+const MAX_BYTES = {
+  paused: 'retention.maxBytes reached, writes paused',
+  resumed: 'below retention.maxBytes, writes resumed',
+}
 
 /** Pauses the write queue when storage is full. Retries with backoff and emits 'pause' for each failed attempt. */
 export class DiskFullStall {
@@ -31,6 +36,8 @@ export class DiskFullStall {
   #nextErrorAt: number | undefined
   #cancelTimer: (() => void) | undefined
   #autoRetry = true
+  /** The log lines for the limit that the last attempt has met. */
+  #messages = NO_SPACE
 
   constructor(config: DiskFullStallConfig) {
     this.#config = config
@@ -50,17 +57,18 @@ export class DiskFullStall {
     const { name: directory, publisher, logger, clock } = this.#config
     const attempt = this.error === undefined ? 0 : ++this.#attempt
     this.error = error
+    this.#messages = error.cause instanceof MaxBytesError ? MAX_BYTES : NO_SPACE
     if (attempt === 0) this.#nextErrorAt = undefined
     publisher.publishEvent('pause', { error, attempt })
     const fields = { directory, error, attempt, ...(error.heldBy && { heldBy: error.heldBy }) }
     const now = clock.monotonic()
     if (isBackpressure) {
-      logger.debug(fields, PAUSED)
+      logger.debug(fields, this.#messages.paused)
     } else if (this.#nextErrorAt === undefined) {
-      logger.warn(fields, PAUSED)
+      logger.warn(fields, this.#messages.paused)
       this.#nextErrorAt = now + FIRST_ERROR_MS
     } else if (now >= this.#nextErrorAt) {
-      logger.error(fields, PAUSED)
+      logger.error(fields, this.#messages.paused)
       this.#nextErrorAt = now + ERROR_INTERVAL_MS
     }
     this.#finishRetry(error)
@@ -86,7 +94,7 @@ export class DiskFullStall {
   /** The end of a pause is a warning only if the pause was one. */
   reportResume(): void {
     const { name: directory, publisher, logger } = this.#config
-    logger[this.#nextErrorAt === undefined ? 'debug' : 'warn']({ directory }, 'disk space available, writes resumed')
+    logger[this.#nextErrorAt === undefined ? 'debug' : 'warn']({ directory }, this.#messages.resumed)
     publisher.publishEvent('resume')
   }
 

@@ -10,6 +10,15 @@ export class SyncFailure extends Error {
   }
 }
 
+/** The cause of a pause at `retention.maxBytes`. Has the code of a full disk, so one handler covers both. */
+export class MaxBytesError extends Error {
+  readonly code = 'ENOSPC'
+
+  constructor() {
+    super('ENOSPC: retention.maxBytes reached')
+  }
+}
+
 export function writerViolation(name: string, problem: string, details: WalErrorDetails): WalError {
   return invariantViolation(`Inconsistent writer state in ${name}: ${problem}.`, details)
 }
