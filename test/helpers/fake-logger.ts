@@ -11,7 +11,7 @@ export interface Line extends Record<string, unknown> {
 export function fakeLogger({ withSlowSyncs = false } = {}): { logger: Logger; lines: Line[] } {
   const lines: Line[] = []
   const at = (level: keyof Logger) => (details: object, message?: string) => {
-    if (withSlowSyncs || message !== 'slow fsync') lines.push({ ...details, level, message })
+    if (withSlowSyncs || !message?.startsWith('slow ')) lines.push({ ...details, level, message })
   }
   return { logger: { debug: at('debug'), info: at('info'), warn: at('warn'), error: at('error') }, lines }
 }

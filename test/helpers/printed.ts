@@ -47,12 +47,12 @@ function patternOf(text: string): string {
  * adds its hint to the first warning of a process.
  */
 export function withoutChanceWarnings(output: string): string {
-  return output.replace(/\(node:\d+\) WalrusWarning: (slow fsync|discarded a torn write).*\n(\(Use .*\n)?/g, '')
+  return output.replace(/\(node:\d+\) WalrusWarning: (slow |discarded a torn write).*\n(\(Use .*\n)?/g, '')
 }
 
 /** The CLI has its own logger, which reports a busy disk in another form. */
 export function withoutSlowSyncs(stderr: string): string {
-  return stderr.replaceAll('walrus-wal: slow fsync\n', '')
+  return stderr.replaceAll(/walrus-wal: slow .*\n/g, '')
 }
 
 /** The process warnings of this package in a program's output. */

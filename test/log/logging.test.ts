@@ -81,6 +81,19 @@ describe('the logger receives', () => {
     await expect(openBytes(directory, { slowSyncMs: 0 })).rejects.toMatchObject({ code: 'WAL_INVALID_OPTION' })
   })
 
+  it.each([
+    [false, 'slow fsync'],
+    [true, 'slow O_DSYNC write'],
+  ])('the name of the slow operation, with dsync: %s', async (dsync, commitWarning) => {
+    const { logger, lines } = fakeLogger({ withSlowSyncs: true })
+    const wal = await openBytes(new SimulatedFileSystem(), { logger, slowSyncMs: 0.000_001, dsync })
+    await wal.append('a')
+    await wal.rotate()
+    const warnings = lines.filter(({ level }) => level === 'warn').map(({ message }) => message)
+    await wal.close()
+    expect(warnings).toEqual([commitWarning, 'slow rotation'])
+  })
+
   it('pause and resume', async () => {
     const fs = new SimulatedFileSystem()
     const { logger, lines } = fakeLogger()

@@ -173,7 +173,10 @@ export interface WalOptions {
    * running, it fails with `WAL_FAILED`. A held lock of the same kind is never overridden. Default: false.
    */
   forceUnlock?: boolean | undefined
-  /** Logs a warning for each fsync slower than this many milliseconds. `Infinity` disables it. Default: 1000. */
+  /**
+   * Logs a warning for each fsync, O_DSYNC write or rotation slower than this many milliseconds. `Infinity` disables it.
+   * Default: 1000.
+   */
   slowSyncMs?: number | undefined
   /** A pino-compatible logger. See docs/operations/logging.md. Default: warnings and errors become process warnings. */
   logger?: Logger | undefined

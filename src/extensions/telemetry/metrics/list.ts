@@ -39,7 +39,10 @@ const definitions = {
     'Time from the first append of a group commit until the commit completes.',
     SECONDS,
   ),
-  walrus_sync_duration_seconds: histogram('Duration of a segment fsync, or of an O_DSYNC write.', SECONDS),
+  walrus_sync_duration_seconds: histogram(
+    'Duration of a segment fsync, an O_DSYNC write or a whole rotation.',
+    SECONDS,
+  ),
   walrus_commit_entries: histogram('Entries per group commit.', ENTRIES),
   walrus_commit_bytes: histogram('Bytes per group commit.', BYTES),
   walrus_committed_entries_total: counter('Entries committed.'),
