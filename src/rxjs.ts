@@ -3,7 +3,8 @@
  * @module walrus-wal/rxjs
  */
 
-export { type ScanLogOptions, scanLog } from './event-sourcing/scan/scan-log.js'
+export type { ScanLogOptions } from './event-sourcing/scan/options.js'
+export { scanLog } from './event-sourcing/scan/scan-log.js'
 export { appendTo } from './streams/rxjs/append-to.js'
 export { type ConsumeOptions, type ConsumeProgress, consume } from './streams/rxjs/consume.js'
 export { type ObserveOptions, type ObserveProjectOptions, observe } from './streams/rxjs/observe.js'

@@ -1,0 +1,103 @@
+import type { LogCursor, ReadableLog } from '../../core/backend.js'
+import { refusedResult, refusePromise } from '../../core/callbacks.js'
+import { internalsOf } from '../../core/internals.js'
+import { sizes } from '../../core/tuning.js'
+import type { Entry } from '../../core/types/entries.js'
+import type { WalBase } from '../../core/types/log.js'
+import { onAbort } from '../../util/abort.js'
+import { keepAliveUntil } from '../../util/keep-alive.js'
+import { nextTurn } from '../../util/timers.js'
+import { TurnBudget } from '../../util/turn-budget.js'
+import type { ScanLogOptions } from './options.js'
+
+/** A state, and the index of the last entry that it includes. */
+export interface StateAt<State> {
+  readonly state: State
+  readonly index: number
+}
+
+/** Applies the entries after a snapshot to its state. Once a call has rejected, that state is unusable. */
+export class Fold<T, State> {
+  readonly #log: ReadableLog<T>
+  readonly #evolve: ScanLogOptions<T, State>['evolve']
+  readonly #signal: AbortSignal
+  readonly #cursor: LogCursor<T>
+  readonly #budget = new TurnBudget()
+  #calls = 0
+  #state: State
+  #appliedIndex: number
+  /** The end of the last chunk. It can be beyond that chunk's last entry, because reads leave out erased and lost ones. */
+  #readIndex: number
+  #unapplied: readonly Entry<T>[] = []
+
+  /** `start` must be in the log's history. An abort of `signal` closes the cursor. */
+  constructor(
+    wal: WalBase<T>,
+    { evolve, skipGaps }: ScanLogOptions<T, State>,
+    start: StateAt<State>,
+    signal: AbortSignal,
+  ) {
+    signal.throwIfAborted()
+    this.#log = internalsOf(wal)!.log as ReadableLog<T>
+    // tail() hides empty chunks, so a view would never reach the end of a log whose last entries are lost.
+    this.#cursor = this.#log.cursor({
+      from: start.index + 1,
+      live: true,
+      failsIfBehind: true,
+      mergeCommits: () => true,
+      skipGaps,
+    })
+    onAbort(signal, reason => this.#cursor.close(reason))
+    this.#evolve = evolve
+    this.#signal = signal
+    this.#state = start.state
+    this.#appliedIndex = start.index
+    this.#readIndex = start.index
+  }
+
+  /** Resolves to false if the log has closed and everything is applied. Does not change the state. */
+  async waitForEntries(): Promise<boolean> {
+    if (this.#appliedIndex < this.#readIndex) return true
+    const chunk = await keepAliveUntil(this.#cursor.next())
+    if (chunk === undefined) return false
+    this.#unapplied = chunk
+    this.#readIndex = chunk.lastIndex
+    return true
+  }
+
+  /** Applies what is committed at the call, and no more. A chunk can end inside an atomic batch, but a commit cannot. */
+  async catchUp(): Promise<StateAt<State>> {
+    const { committedIndex: goal, failure } = this.#log
+    // A failure can lower `committedIndex` to less than what was applied.
+    if (failure !== undefined) throw failure
+
+    while (this.#appliedIndex < goal && (await this.waitForEntries())) await this.#applyUpTo(goal)
+    return { state: this.#state, index: this.#appliedIndex }
+  }
+
+  async #applyUpTo(goal: number): Promise<void> {
+    const evolve = this.#evolve
+    let count = 0
+    for (const entry of this.#unapplied) {
+      if (entry.index > goal) break
+      this.#signal.throwIfAborted()
+      this.#state = refusePromise('evolve', evolve(this.#state, entry.data, entry))
+      if (this.#state === undefined) throw noStateError(entry.index)
+      count++
+      const pause = this.#pause()
+      if (pause) await pause
+    }
+    this.#unapplied = this.#unapplied.slice(count)
+    this.#appliedIndex = Math.min(this.#readIndex, goal)
+  }
+
+  /** Yields to the event loop when observe() would. */
+  #pause(): Promise<void> | undefined {
+    if (++this.#calls % sizes.emitsPerTurn === 0) return nextTurn()
+    return this.#cursor.keepsUp ? undefined : this.#budget.pauseAfter(1)
+  }
+}
+
+function noStateError(index: number): TypeError {
+  return refusedResult(`evolve() returned no state for entry ${index}. Return the state, even if it is unchanged`)
+}

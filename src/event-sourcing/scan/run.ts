@@ -1,0 +1,115 @@
+import type { Subscriber } from 'rxjs'
+import { WalError } from '../../core/errors.js'
+import { internalsOf } from '../../core/internals.js'
+import { isClosing } from '../../core/status.js'
+import type { WalBase } from '../../core/types/log.js'
+import { nextTick, nextTurn } from '../../util/timers.js'
+import { Fold, type StateAt } from './fold.js'
+import type { ScanLogOptions } from './options.js'
+import { SaveSchedule } from './save-schedule.js'
+import type { ViewStorage } from './storage.js'
+
+/** Undefined withdraws the latest state, so that a new subscriber waits for the next one. */
+type Output<State> = Subscriber<StateAt<State> | undefined>
+
+/**
+ * Keeps a view current, until its last subscriber leaves, something fails, or the log closes:
+ *
+ * 1. Load the newest snapshot. A new view first saves its initial state, which is all that a crash here can leave.
+ * 2. Catch up with the log. This writes nothing, so after a crash, the next run applies the same entries to the same snapshot.
+ * 3. Save, and move the hold. `ViewStorage` explains what a crash leaves. Nothing is emitted before this has ended, or a
+ *    program that closes the log after one query would never move the hold.
+ * 4. Follow the log, and save in the background. A crash loses only the state in memory, whose entries are still held.
+ *
+ * Invariant: subscribers and saves get only what `Fold.catchUp()` has returned, and only until that is called again.
+ */
+export class ScanRun<T, State> {
+  readonly #wal: WalBase<T>
+  readonly #options: ScanLogOptions<T, State>
+  readonly #storage: ViewStorage<T, State>
+  readonly #output: Output<State>
+  readonly #saves: SaveSchedule<T, State>
+  readonly #stopped = new AbortController()
+
+  constructor(
+    wal: WalBase<T>,
+    options: ScanLogOptions<T, State>,
+    storage: ViewStorage<T, State>,
+    output: Output<State>,
+  ) {
+    this.#wal = wal
+    this.#options = options
+    this.#storage = storage
+    this.#output = output
+    this.#saves = new SaveSchedule(wal, options, storage, error => output.error(error))
+    output.add(() => this.#stop())
+  }
+
+  /** Resolves once the last save has ended. Errors go to the output. */
+  async run(): Promise<void> {
+    try {
+      if (!this.#output.closed && !isClosing(this.#wal)) await this.#takeSteps()
+    } catch (error) {
+      this.#output.error(error)
+      await nextTurn() // retry() must not block the event loop if the error needs no I/O.
+    }
+    await this.#saves.saving
+    this.#output.complete()
+  }
+
+  async #takeSteps(): Promise<void> {
+    const snapshot = await this.#storage.load()
+
+    this.#failAtTruncation(snapshot.position)
+    const fold = new Fold(this.#wal, this.#options, snapshot, this.#stopped.signal)
+    const first = await fold.catchUp()
+
+    this.#stopped.signal.throwIfAborted()
+    if (!this.#storage.isSavedAt(first.index)) await this.#storage.save(first)
+
+    this.#stopped.signal.throwIfAborted()
+    this.#saves.start()
+    this.#publish(first)
+    while (await fold.waitForEntries()) {
+      this.#withdraw()
+      // Code that has awaited the last state resumes in a microtask, and must find that state unchanged.
+      await new Promise(resolve => nextTick(resolve))
+      this.#publish(await fold.catchUp())
+    }
+  }
+
+  #publish(latest: StateAt<State>): void {
+    this.#stopped.signal.throwIfAborted()
+    this.#saves.offer(latest)
+    this.#output.next(latest)
+  }
+
+  #withdraw(): void {
+    this.#saves.offer(undefined)
+    this.#output.next(undefined)
+  }
+
+  /** The cursor fails only for entries that it has delivered, but the fold or a subscriber may wait for a later one. */
+  #failAtTruncation(position: string): void {
+    const { log, history } = internalsOf(this.#wal)!
+    const truncatedAfter = (lastIndex: number) => {
+      const message = `The log in ${log.name} was truncated after entry ${lastIndex}. Subscribe to scanLog() again.`
+      return new WalError('WAL_TRUNCATED', message, { lost: 'after', index: lastIndex + 1 })
+    }
+    if (!history.isValidPosition(position)) throw truncatedAfter(log.committedIndex)
+
+    const unsubscribe = log.onTailTruncation((_, { lastIndex }) => {
+      const error = truncatedAfter(lastIndex)
+      this.#stop(error)
+      // The subscribers must not run in the middle of the truncation.
+      queueMicrotask(() => this.#output.error(error))
+    })
+    this.#output.add(unsubscribe)
+  }
+
+  #stop(reason?: unknown): void {
+    this.#withdraw()
+    this.#saves.stop()
+    this.#stopped.abort(reason)
+  }
+}

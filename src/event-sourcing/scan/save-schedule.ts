@@ -1,0 +1,82 @@
+import { isClosing } from '../../core/status.js'
+import type { WalBase } from '../../core/types/log.js'
+import { systemClock } from '../../util/clock.js'
+import type { StateAt } from './fold.js'
+import type { ScanLogOptions } from './options.js'
+import type { ViewStorage } from './storage.js'
+
+const DEFAULT_SAVE_INTERVAL_MS = 10_000
+
+/** Decides when a view that follows its log is saved: after each interval, and at once if the log is full. */
+export class SaveSchedule<T, State> {
+  /** The save in progress. It never rejects. */
+  saving: Promise<void> | undefined
+  readonly #wal: WalBase<T>
+  readonly #options: ScanLogOptions<T, State>
+  readonly #storage: ViewStorage<T, State>
+  readonly #onError: (error: unknown) => void
+  #latest: StateAt<State> | undefined
+  #phase: 'stopped' | 'waiting' | 'due' = 'stopped'
+  #cancelTimer: (() => void) | undefined
+
+  constructor(
+    wal: WalBase<T>,
+    options: ScanLogOptions<T, State>,
+    storage: ViewStorage<T, State>,
+    onError: (error: unknown) => void,
+  ) {
+    this.#wal = wal
+    this.#options = options
+    this.#storage = storage
+    this.#onError = onError
+  }
+
+  start(): void {
+    if (this.#options.hold) this.#wal.on('pause', this.#saveIfNeeded)
+    this.#startInterval()
+  }
+
+  /** Sets what the next save stores. Pass undefined before the state changes. */
+  offer(latest: StateAt<State> | undefined): void {
+    this.#latest = latest
+    this.#saveIfNeeded()
+  }
+
+  stop(): void {
+    this.#phase = 'stopped'
+    this.#cancelTimer?.()
+    this.#wal.off('pause', this.#saveIfNeeded)
+  }
+
+  #startInterval(): void {
+    const { saveIntervalMs = DEFAULT_SAVE_INTERVAL_MS } = this.#options
+    const onElapsed = () => {
+      this.#phase = 'due'
+      this.#saveIfNeeded()
+    }
+    this.#phase = 'waiting'
+    this.#cancelTimer?.()
+    this.#cancelTimer = systemClock.setTimer(onElapsed, saveIntervalMs, { keepAlive: true })
+  }
+
+  readonly #saveIfNeeded = (): void => {
+    const latest = this.#latest
+    if (latest === undefined || this.saving !== undefined || !this.#needsSave(latest.index)) return
+    this.saving = this.#storage.save(latest).then(() => this.#onSaved(), this.#onError)
+  }
+
+  #needsSave(index: number): boolean {
+    if (this.#phase === 'stopped' || isClosing(this.#wal)) return false
+    // So an idle view saves once more, which removes erased data from its directory.
+    if (this.#phase === 'due') return !this.#storage.isSavedOnlyAt(index)
+    const mayBlockWrites = this.#options.hold !== undefined && this.#wal.status === 'paused'
+    return mayBlockWrites && !this.#storage.isSavedAt(index)
+  }
+
+  #onSaved(): void {
+    this.saving = undefined
+    if (this.#phase === 'stopped') return
+    this.#startInterval()
+    this.#saveIfNeeded() // The log may have filled up meanwhile.
+  }
+}

@@ -1,0 +1,94 @@
+import { refusePromise } from '../../core/callbacks.js'
+import { WalError } from '../../core/errors.js'
+import { internalsOf } from '../../core/internals.js'
+import { isClosing } from '../../core/status.js'
+import type { WalBase } from '../../core/types/log.js'
+import type { Snapshot } from '../snapshots/store.js'
+import type { StateAt } from './fold.js'
+import type { ScanLogOptions } from './options.js'
+
+/**
+ * The snapshots and the hold of one view, which outlast its runs. A save has three steps:
+ *
+ * 1. Write the snapshot and fsync it. A crash leaves it whole or absent, and the hold is still at the previous one.
+ * 2. Delete all but the newest two snapshots. A crash leaves more of them.
+ * 3. Move the hold. A crash before that only keeps more entries, until the next run's first save.
+ *
+ * Invariant: the hold advances only to a snapshot that this object has saved. One that it has only loaded may come from a
+ * process that died before the fsync.
+ */
+export class ViewStorage<T, State> {
+  readonly #wal: WalBase<T>
+  readonly #options: ScanLogOptions<T, State>
+  /** The last save that has completed every step, and the index of the oldest snapshot that it has kept. */
+  #saved: { index: number; path: string; oldestIndex: number } | undefined
+
+  constructor(wal: WalBase<T>, options: ScanLogOptions<T, State>) {
+    this.#wal = wal
+    this.#options = options
+  }
+
+  async load(): Promise<Snapshot<State>> {
+    const snapshot = (await this.#options.snapshots.load(this.#wal)) ?? (await this.#create())
+    if (snapshot.path !== this.#saved?.path) this.#saved = undefined
+
+    // After damage to the newest snapshot, or with a new revision, the view needs entries that its hold has released.
+    const isHoldAhead = this.#holdInfos().some(({ checkpointIndex }) => checkpointIndex > snapshot.index)
+    if (isHoldAhead && !isClosing(this.#wal)) await this.#moveHold(snapshot.position)
+    return snapshot
+  }
+
+  /** Loads the initial state back, so that a first start works on a decoded copy, like every later one. */
+  async #create(): Promise<Snapshot<State>> {
+    const wal = this.#wal
+    const { snapshots, initial } = this.#options
+    // If the log has lost its first entries, save() refuses index 0, and explains the remedies.
+    const index = internalsOf(wal)!.history.hasFirstEntry ? wal.firstIndex - 1 : 0
+    const { path } = await snapshots.save(wal, index, refusePromise('initial', initial()))
+    const snapshot = await snapshots.load(wal)
+    if (snapshot !== undefined) return snapshot
+    const message = `${path} was saved, but cannot be loaded. Check the disk, and that nothing else uses its directory.`
+    throw new WalError('WAL_IO', message)
+  }
+
+  /** Whether the newest snapshot and the hold are known to be at this index. */
+  isSavedAt(index: number): boolean {
+    return this.#saved?.index === index
+  }
+
+  /** Whether the older snapshot is at this index too. Otherwise it may have data that `evolve` has erased since. */
+  isSavedOnlyAt(index: number): boolean {
+    return this.#saved?.oldestIndex === index
+  }
+
+  /** Encodes the state synchronously. Once the log closes, it gives up, which leaves what a crash would. */
+  async save({ state, index }: StateAt<State>): Promise<void> {
+    const wal = this.#wal
+    const { snapshots } = this.#options
+    try {
+      if (isClosing(wal)) return
+      const { position, path } = await snapshots.save(wal, index, state)
+      // The log's next writer may use the directory by now, and prune() would delete its temporary file.
+      if (isClosing(wal)) return
+      const { retainFrom } = await snapshots.prune(wal)
+      await this.#moveHold(position)
+      this.#saved = { index, path, oldestIndex: retainFrom - 1 }
+    } catch (error) {
+      if (!isClosing(wal)) throw error
+    }
+  }
+
+  async #moveHold(position: string): Promise<void> {
+    const { hold } = this.#options
+    if (this.#holdInfos().some(({ active }) => active)) {
+      const message = `scanLog() cannot move the hold '${hold!.name}', because its reader would skip entries. Give the view a consumer of its own.`
+      throw new WalError('WAL_CONSUMER_ACTIVE', message)
+    }
+    await hold?.seek({ position })
+  }
+
+  #holdInfos() {
+    const { hold } = this.#options
+    return hold === undefined ? [] : this.#wal.consumers().filter(({ name }) => name === hold.name)
+  }
+}
