@@ -1,11 +1,16 @@
 import { pipeline } from 'node:stream/promises'
-import { firstValueFrom, lastValueFrom, map, type Observable, retry } from 'rxjs'
+import { firstValueFrom, lastValueFrom, map, type Observable, retry, tap } from 'rxjs'
 import { expect, onTestFinished, test, vi } from 'vitest'
+import { repairWal } from '../../../src/extensions/admin/index.js'
+import { shareWal } from '../../../src/extensions/shared/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { json, openWal, snapshotStore } from '../../../src/index.js'
 import { type ScanLogOptions, scanLog } from '../../../src/rxjs.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
+import { CAN_SHARE } from '../../helpers/platform.js'
+import { flipBit } from '../../helpers/small-log.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 import { turns, until } from '../../helpers/waiting.js'
 
 type Sale = { cents: number; note?: string }
@@ -179,4 +184,146 @@ test('refuses a late view on a trimmed log until it is given a first snapshot', 
   await expect(centsOf(view)).rejects.toThrow('a new view needs')
   await snapshots.save(wal, wal.firstIndex - 1, { cents: 0 })
   expect(await centsOf(view)).toBe(3)
+})
+
+test('yields inside a chunk, and shows no save or new subscriber a part of its batch meanwhile', async () => {
+  const { wal, snapshots, scan } = await setUp()
+  const seen = new Set<number>()
+  const save = snapshots.save.bind(snapshots)
+  vi.spyOn(snapshots, 'save').mockImplementation((log, at, total) => {
+    seen.add(total.cents)
+    return save(log, at, total)
+  })
+  const subscribe = () => view.subscribe(total => seen.add(total.cents))
+  let centsInNextTurn = 0
+  const view = scan({
+    hold: wal.consumer('total'),
+    saveIntervalMs: 1,
+    evolve(total, sale, { index }): Total {
+      if (index === 1) setImmediate(() => (centsInNextTurn = total.cents))
+      if (index % 100 === 1) setImmediate(subscribe)
+      return add(total, sale)
+    },
+  })
+  subscribe()
+  await centsOf(view)
+  await wal.appendBatch(Array(1000).fill({ cents: 1 }))
+  await wal.waitForProcessed('total', 1000)
+  expect(centsInNextTurn).toBeLessThan(1000)
+  expect([...seen]).toEqual([0, 1000])
+})
+
+test('leaves a state unchanged until the code that has awaited it resumes', async () => {
+  const { wal, scan } = await setUp()
+  const seek = async () => void (await wal.appendBatch(Array(1000).fill({ cents: 1 })))
+  const view = scan({ hold: { name: 'total', seek } })
+  const running = view.subscribe()
+  const total = await firstValueFrom(view)
+  for (let depth = 0; depth < 100; depth++) await Promise.resolve()
+  expect(total.cents).toBe(0)
+  running.unsubscribe()
+})
+
+test('stops calling evolve() when its last subscriber leaves, and saves nothing', async () => {
+  const { wal, snapshots, scan } = await setUp()
+  await wal.appendBatch(sales(5))
+  const evolve = vi.fn((total: Total, sale: Sale) => {
+    running.unsubscribe()
+    return add(total, sale)
+  })
+  const running = scan({ evolve }).subscribe()
+  await until(() => running.closed)
+  await turns(50)
+  expect(evolve).toHaveBeenCalledOnce()
+  expect(await snapshots.load(wal)).toMatchObject({ index: 0 })
+})
+
+test('moves the hold back before it catches up from an older snapshot', async () => {
+  const { wal, snapshots, scan, fileSystem } = await setUp(BOUNDED)
+  const hold = wal.consumer('total')
+  await wal.appendBatch(sales(5))
+  await snapshots.save(wal, 2, { cents: 2 })
+  const { path, position } = await snapshots.save(wal, 5, { cents: 5 })
+  await hold.seek({ position })
+  fileSystem.place(path, Buffer.from('damaged'))
+
+  const heldAt = new Set<number>()
+  const evolve = (total: Total, sale: Sale) => {
+    heldAt.add(hold.checkpointIndex)
+    return add(total, sale)
+  }
+  expect(await centsOf(scan({ hold, evolve }))).toBe(5)
+  expect([...heldAt]).toEqual([2])
+  expect(hold.checkpointIndex).toBe(5)
+})
+
+test('replaces the older snapshot of an earlier subscription when the log is idle', async () => {
+  const { wal, snapshots, scan } = await setUp()
+  await wal.appendBatch(sales(5))
+  const view = scan({ saveIntervalMs: 1 })
+  await centsOf(view)
+  view.subscribe()
+  await expect.poll(() => snapshots.prune(wal)).toMatchObject({ retainFrom: 6 })
+})
+
+test('reaches the end of a log whose last entry is lost, but only with skipGaps', async () => {
+  const { wal: damaged, fileSystem } = await setUp()
+  for (const note of ['kept', 'LOST', 'cut']) await damaged.append({ cents: 1, note })
+  await damaged.close()
+  const segment = `/log/${fileSystem.listSync('/log').find(name => name.endsWith('.wal'))}`
+  flipBit(fileSystem, segment, fileSystem.contents(segment).indexOf('LOST'))
+  await repairWal('/log', { strategy: 'salvage', dryRun: false, fileSystem })
+  await using wal = await openWal('/log.repaired', { encoding: json<Sale>(), fileSystem, logger: fakeLogger().logger })
+  await wal.truncateAfter(2)
+
+  const query = (skipGaps: boolean) => {
+    const snapshots = snapshotStore<Total>(`/skips-${skipGaps}`, { fileSystem })
+    return centsOf(scanLog(wal, { initial: () => ({ cents: 0 }), evolve: add, snapshots, skipGaps }))
+  }
+  await expect(query(false)).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
+  expect(await query(true)).toBe(1)
+})
+
+test('answers while an import keeps the log full', async () => {
+  const { wal, scan } = await setUp(BOUNDED)
+  const importing = pipeline(sales(3000), wal.writable())
+  const view = scan({ hold: wal.consumer('total') })
+  view.subscribe()
+  expect(await centsOf(view)).toBeLessThan(3000)
+  await importing
+  expect(await centsOf(view)).toBe(3000)
+})
+
+test.each([0, 1, 2, 3, 5, 8, 13, 21])(
+  'ends with the total or WAL_CLOSED at a close() after %i appends',
+  async count => {
+    const { wal, scan, fileSystem } = await setUp(BOUNDED)
+    fileSystem.slow = () => turns(1)
+    const ending = lastValueFrom(scan({ hold: wal.consumer('total') })).catch(error => error.code)
+    for (const sale of sales(count)) await wal.append(sale)
+    await wal.close()
+    expect([{ cents: count }, 'WAL_CLOSED']).toContainEqual(await ending)
+  },
+)
+
+test('lets retry() end when the log closes before the first state', async () => {
+  const { wal, scan } = await setUp()
+  const error = vi.fn()
+  const ending = lastValueFrom(scan().pipe(tap({ error }), retry(50)), { defaultValue: undefined })
+  await wal.close()
+  await ending
+  expect(error).toHaveBeenCalledOnce()
+})
+
+test('refuses an async initial()', async () => {
+  const { scan } = await setUp()
+  const initial = async () => ({ cents: 0 })
+  await expect(centsOf(scan({ initial: initial as never }))).rejects.toThrow('initial() must be synchronous')
+})
+
+test.runIf(CAN_SHARE)('refuses a shared log', async () => {
+  const directory = tempDirectory('scan')
+  await using shared = await shareWal(`${directory}/log`, { encoding: json<Sale>() })
+  const options = { initial: () => ({ cents: 0 }), evolve: add, snapshots: snapshotStore<Total>(`${directory}/view`) }
+  expect(() => scanLog(shared as never, options)).toThrow('pass the log that onOwner receives')
 })
