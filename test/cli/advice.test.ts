@@ -26,6 +26,18 @@ async function createLog(): Promise<() => void> {
   return () => zero(path, at, at + 1)
 }
 
+it("refuses a seek by index past replaced entries, names the safe index, and accepts 'end'", async () => {
+  const wal = await openWal('log')
+  await wal.appendBatch(['kept', 'old', 'old'])
+  await wal.consumer('mailer').checkpoint(3)
+  await wal.truncateAfter(1)
+  await wal.appendBatch(['new', 'new'])
+  await wal.close()
+
+  expect((await walrus('consumers seek log mailer 4')).err).toContain('and seek to 2.')
+  expect(await walrus('consumers seek log mailer end')).toMatchObject({ status: 0 })
+})
+
 describe('verify beside a busy writer', () => {
   it('does not take a new commit in preallocated space for damage', async () => {
     const wal = await openWal('log', { encoding: text() })
