@@ -19,8 +19,6 @@ interface Examination {
   /** Later entries were appended since. */
   readonly lastIndex: number
   readonly intactRuns: readonly IntactRun[]
-  /** The examination that will replace this one. Concurrent reads share it. */
-  next?: Promise<void>
 }
 
 /**
@@ -33,6 +31,7 @@ export class CorruptSegments {
   readonly #files: SegmentFiles
   readonly #state: LogState
   readonly #examined = new WeakMap<Segment, Examination>()
+  readonly #reexamining = new Map<Segment, Promise<void>>()
   #hasExamined = false
 
   constructor(files: SegmentFiles, state: LogState) {
@@ -73,11 +72,21 @@ export class CorruptSegments {
       if (segment === undefined || this.nextCorruptIndex(segment, index) > index) continue
 
       // The fault may have been transient, such as a stale page cache.
-      const last = this.#examined.get(segment)!
-      last.next ??= this.examine(last.failure)
-      await last.next
-      if (this.nextCorruptIndex(segment, index) === index) throw unreadable(last.failure, index)
+      const { failure } = this.#examined.get(segment)!
+      await this.#reexamine(failure)
+      if (this.nextCorruptIndex(segment, index) === index) throw unreadable(failure, index)
     }
+  }
+
+  /** Concurrent refusals share one scan. A new failure cannot join it, because it may have passed those bytes already. */
+  #reexamine(failure: ScanFailure): Promise<void> {
+    const { segment } = failure
+    let running = this.#reexamining.get(segment)
+    if (running === undefined) {
+      running = this.examine(failure).finally(() => this.#reexamining.delete(segment))
+      this.#reexamining.set(segment, running)
+    }
+    return running
   }
 }
 
