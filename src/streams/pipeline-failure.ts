@@ -51,7 +51,14 @@ export function failPipelineAtOnce(stream: Writable, error: NodeJS.ErrnoExceptio
 
   const message =
     'A source or stage of the pipeline failed without a reason, as with a bare reject() or abort(), so the input is incomplete. Fail with an Error to see the cause.'
-  emitErrorOnce(stream, namedError('Error', error.code, message, { cause: error }))
+  try {
+    emitErrorOnce(stream, namedError('Error', error.code, message, { cause: error }))
+  } catch (unhandled) {
+    // The listener of pipe() throws if it is the only one. destroy() would swallow that, and skip the stream's cleanup.
+    builtin('process').nextTick(() => {
+      throw unhandled
+    })
+  }
 }
 
 function isAwaited(stream: Writable): boolean {

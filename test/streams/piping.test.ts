@@ -1,3 +1,4 @@
+import { once } from 'node:events'
 import { createWriteStream, readFileSync, rmSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -145,6 +146,20 @@ describe('signal and highWaterMark', () => {
       { name: 'AbortError', code: 'ABORT_ERR', cause: 'late' },
       { name: 'AbortError', cause: 'early' },
     ])
+  })
+
+  describe.each(['writable', 'transform'] as const)('after an awaited function has aborted %s()', kind => {
+    test.each(['drain', 'finish', 'close'])("a wait for '%s' rejects", async event => {
+      await openJson()
+      const stopping = new AbortController()
+      const stop = async () => stopping.abort()
+      const sink = wal[kind]({ signal: stopping.signal })
+      await stop()
+
+      if (event === 'drain') sink.write(1)
+      else sink.end()
+      await expect(once(sink, event)).rejects.toMatchObject({ name: 'AbortError' })
+    })
   })
 
   test.each(factories)('highWaterMark is applied to %s', async (name, make) => {
