@@ -1,10 +1,11 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { Wal } from '../../../src/index.js'
 import { RESERVE_NAMES } from '../../../src/segments/model/name.js'
+import { Reserve } from '../../../src/segments/writing/reserve.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { directory, openLog } from '../../helpers/open-log.js'
-import { walError } from '../../helpers/waiting.js'
+import { turns, walError } from '../../helpers/waiting.js'
 
 const RESERVE_BYTES = 256 << 10
 const SEGMENT_HEADER_BYTES = 4096
@@ -75,6 +76,74 @@ describe('a large reserve', () => {
     fs.capacityBytes = fs.usedBytes
     await Promise.all(Array.from({ length }, (_, i) => wal.consumer(`job-${i}`).checkpoint()))
     expect(await reservedBytes(fs)).toBe(reserveBytes - (64 << 10))
+  })
+
+  const openDroppingOldest = (fs: SimulatedFileSystem, segmentMaxBytes: number) =>
+    openLog(fs, {
+      reserveBytes,
+      segmentMaxBytes,
+      retention: { deleteConsumed: true, holdForConsumers: ['uplink'], whenFull: 'drop-oldest' },
+    })
+
+  async function appendLarge(wal: Wal<string>, count: number): Promise<void> {
+    for (let i = 0; i < count; i++) await wal.append('x'.repeat(20_000))
+  }
+
+  it("costs 'drop-oldest' one segment if another program takes what a checkpoint has released", async () => {
+    const fs = new SimulatedFileSystem()
+    await using wal = await openDroppingOldest(fs, 256 << 10)
+    await wal.consumer('uplink').checkpoint()
+    await appendLarge(wal, 75)
+    const secondSegment = wal.segments()[1]!
+    fs.capacityBytes = fs.usedBytes
+    await wal.consumer('audit').checkpoint()
+    fs.capacityBytes = fs.usedBytes
+
+    while (wal.firstIndex === 1) await appendLarge(wal, 1)
+    expect(wal.firstIndex).toBe(secondSegment.firstIndex)
+  })
+
+  it.each([32 << 10, 256 << 10])('is refilled after each use from segments of %i bytes', async segmentMaxBytes => {
+    const capacityBytes = reserveBytes + (1 << 20)
+    const fs = new SimulatedFileSystem({ capacityBytes })
+    await using wal = await openDroppingOldest(fs, segmentMaxBytes)
+    await appendLarge(wal, 60)
+
+    for (let round = 0; round < 3; round++) {
+      fs.capacityBytes = fs.usedBytes
+      for (let job = 0; job < 12; job++) await wal.consumer(`job-${round}-${job}`).checkpoint()
+      expect(await reservedBytes(fs)).toBeLessThan(reserveBytes)
+      fs.capacityBytes = capacityBytes
+      await appendLarge(wal, 30)
+      expect(await reservedBytes(fs)).toBe(reserveBytes)
+    }
+  })
+
+  it('pays for only one segment in a crash loop', async () => {
+    let fs = new SimulatedFileSystem({ capacityBytes: reserveBytes + (256 << 10) })
+    for (let run = 0; run < 6; run++) {
+      await appendUntilPaused(await open(fs, reserveBytes))
+      fs = fs.kill()
+    }
+    expect(await reservedBytes(fs)).toBe(reserveBytes - SEGMENT_HEADER_BYTES)
+  })
+
+  it('takes back a release that has overlapped a refill', async () => {
+    const fs = new SimulatedFileSystem()
+    await (await open(fs, reserveBytes)).close()
+    const logger = { debug() {}, info() {}, warn() {}, error() {} }
+    const reserve = new Reserve({ fs, directory, bytes: reserveBytes, logger })
+    const openFile = fs.open.bind(fs)
+    vi.spyOn(fs, 'open').mockImplementationOnce(async (...args) => {
+      void reserve.fill()
+      await turns(50)
+      return openFile(...args)
+    })
+
+    const failsOnce = vi.fn(async () => {}).mockRejectedValueOnce(new Error('no space'))
+    await reserve.use(failsOnce, () => true)
+    await reserve.fill()
+    expect(await reservedBytes(fs)).toBe(reserveBytes)
   })
 
   it('gives a recovery more than one file', async () => {
