@@ -22,7 +22,7 @@ export interface WalEvents {
   resume: []
   /** A write or fsync failed. The log accepts no more entries. */
   fail: [{ error: WalError }]
-  /** Uncommitted bytes fell to half of `highWaterMark` after backpressure, or a tail truncation has ended. */
+  /** Uncommitted bytes and queued commits fell to half of their limits after backpressure, or a tail truncation has ended. */
   drain: []
   /** Retention is keeping segments for a lagging consumer. */
   held: [HeldInfo]

@@ -100,7 +100,8 @@ export interface WalOptions {
     | undefined
   /**
    * While more than this many bytes are waiting to be committed, `submit()` throws `WAL_BACKPRESSURE` and streams wait.
-   * One entry or batch may exceed the limit. It does not apply to `append()`. Default: 8 MiB.
+   * One entry or batch may exceed the limit. It does not apply to `append()`. Streams also wait while many commits are
+   * queued: more than one for each 16 KiB of this limit, and more than 64. Default: 8 MiB.
    */
   highWaterMark?: number | undefined
   /**

@@ -84,6 +84,34 @@ export function backpressureSuite(createFixture: SimulatedFixtureFactory): void 
       }
     })
 
+    test('many small commits ask for a drain, also after a full disk and a truncation, but submit() accepts them', async () => {
+      const fixture = createFixture()
+      const wal = await openSmall(fixture)
+      let drains = 0
+      wal.on('drain', () => drains++)
+
+      for (const disk of ['full', 'held'] as const) {
+        fixture.setDisk(disk)
+        const tasks: Promise<unknown>[] = []
+        while (!wal.writableNeedDrain && tasks.length < 100) {
+          wal.submit('a')
+          // A queued truncation ends the commit.
+          tasks.push(wal.truncateBefore(1))
+        }
+        expect(tasks).toHaveLength(65)
+        wal.submit('a')
+        if (disk === 'full') await until(() => wal.status === 'paused')
+
+        const drainsBefore = drains
+        fixture.setDisk('ok')
+        await wal.resume()
+        await Promise.all([wal.drained(), ...tasks, wal.sync()])
+        await until(() => drains === drainsBefore + 1)
+        await wal.truncateAfter(1)
+        await until(() => drains === drainsBefore + 2)
+      }
+    })
+
     test('drained() rejects when the log fails', async () => {
       const fixture = createFixture()
       const wal = await openSmall(fixture)
