@@ -84,6 +84,8 @@ export function generate(random: Random): Plan {
     ...random.some(0.6, 'outage', 'outage', 'stop', 'seek', 'intrude', 'restart', 'restart', 'recreate'),
     ...random.some(0.3, 'seekPastAppend', 'truncateBefore', 'truncateAfter', 'maintain'),
     ...random.some(0.4, 'checkpoint', 'waitForCaughtUp', 'resumeFeed'),
+    // Some faults need a second truncation before the consumer has recovered from the first.
+    ...(random.chance(0.4) ? Array<keyof Actions>(4).fill('truncateAfter') : []),
   ]
   const actions = actionsOf(random)
   const step = (name: keyof Actions) =>
