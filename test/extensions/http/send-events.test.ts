@@ -54,6 +54,9 @@ describe.each<[Kind, Protocol]>([
     t.options = { lastEventId: null }
     expect((await t.receive(3)).ids()).toEqual(ids)
 
+    t.options = { from: 4 }
+    expect((await t.get()).status).toBe(410)
+
     t.options = {}
     query = 'lastEventId=2&note=%'
     expect((await t.receive(3)).ids()).toEqual(ids)
