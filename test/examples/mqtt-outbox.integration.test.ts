@@ -1,9 +1,5 @@
-import { spawn } from 'node:child_process'
-import { once } from 'node:events'
-import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import mqtt from 'mqtt'
-import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
+import { beforeAll, expect, it, vi } from 'vitest'
 import { followWal, openWal } from 'walrus-wal'
 import { openMqttOutbox } from '../../examples/integrations/mqtt-outbox.js'
 import { freePort } from '../extensions/jetstream/server.js'
@@ -11,6 +7,7 @@ import { requireTools } from '../helpers/machine.js'
 import { programDirectory, startProgram } from '../helpers/program.js'
 import { range } from '../system/contract/fixture.js'
 import { compileExamples } from './compile.js'
+import { connect, startBroker } from './mosquitto-server.js'
 
 requireTools('mosquitto')
 
@@ -20,32 +17,6 @@ let example: string
 beforeAll(async () => {
   example = join(await compileExamples('mqtt-outbox'), 'integrations/mqtt.js')
 })
-
-/** The broker saves the subscriber's session when it stops, and queues without limit, as the example advises. */
-async function startBroker(directory: string, port: number) {
-  const settings = [`listener ${port} 127.0.0.1`, 'allow_anonymous true', 'user root', 'log_dest none']
-  const storage = ['persistence true', `persistence_location ${directory}/`, 'max_queued_messages 0']
-  const configuration = join(directory, 'mosquitto.conf')
-  writeFileSync(
-    configuration,
-    `${[...settings, ...storage, 'max_packet_size 10000', 'set_tcp_nodelay true'].join('\n')}\n`,
-  )
-  const broker = spawn('mosquitto', ['-c', configuration], { stdio: 'inherit' })
-  onTestFinished(() => void broker.kill('SIGKILL'))
-  await once(broker, 'spawn')
-  return {
-    async stop() {
-      broker.kill('SIGTERM')
-      await once(broker, 'close')
-    },
-  }
-}
-
-function connect(url: string, options?: mqtt.IClientOptions): mqtt.MqttClient {
-  const client = mqtt.connect(url, { protocolVersion: 5, reconnectPeriod: 50, ...options }).on('error', () => {})
-  onTestFinished(() => client.endAsync(true))
-  return client
-}
 
 it('delivers every stored message to Mosquitto through outages and kills', async () => {
   const [cwd, port] = [programDirectory(), await freePort()]

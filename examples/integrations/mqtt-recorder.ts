@@ -1,0 +1,210 @@
+// Records readings from an MQTT 5 broker until SIGTERM, and serves their daily means over HTTP.
+// It acknowledges a message only once it is stored, or reported as invalid. Kill it at any moment: the broker sends the
+// rest again, in any order, and each reading counts once for as long as the log has its key.
+//
+//   node mqtt-recorder.ts [BROKER_URL] [DIRECTORY] [HTTP_PORT]
+//   mosquitto_pub -q 1 -t readings -m '{"sensor":"roof","bootId":"x7Kq2f","counter":1,"time":"2010-01-01T06:00:00Z","celsius":3.5}'
+//   curl 127.0.0.1:8080
+//
+// It needs the packages mqtt, rxjs and zod. Before Node.js 24, run it with `npx tsx`. To adapt it, see the lists at the end.
+import { EventEmitter, on, once } from 'node:events'
+import { createServer } from 'node:http'
+import { setTimeout as sleep } from 'node:timers/promises'
+import mqtt from 'mqtt'
+import { distinct, firstValueFrom, lastValueFrom, map, Subject } from 'rxjs'
+import { json, openWal, snapshotStore, WalError } from 'walrus-wal'
+import { scanLog } from 'walrus-wal/rxjs'
+import { z } from 'zod'
+
+const TOPIC = 'readings'
+const CLIENT_ID = 'readings-recorder' // The broker keeps our queue under this id.
+const SESSION_NEVER_EXPIRES = 0xffff_ffff
+const NO_RETAINED_MESSAGES = 2
+const MAX_LOG_BYTES = 64 * 1024 * 1024
+const RECONNECT_DELAY_MS = 500
+const FULL_LOG_DELAY_MS = 100
+
+const schema = z.object({
+  sensor: z.string(),
+  bootId: z.string(), // A random id that the sensor chooses at each start, when its counter starts over.
+  counter: z.int(),
+  time: z.iso.datetime(),
+  celsius: z.number(),
+})
+
+type Reading = z.infer<typeof schema>
+type Totals = Map<string, { count: number; sum: number }>
+type Delivery = { payload: Buffer; acknowledge: () => void }
+
+const [brokerUrl = 'mqtt://127.0.0.1', directory = 'data/mqtt-readings', httpPort = '8080'] = process.argv.slice(2)
+
+const shutdown = new AbortController()
+process.on('SIGTERM', () => shutdown.abort())
+process.on('SIGINT', () => shutdown.abort())
+
+// 1. Open a bounded log that starts a new segment at the first reading of each day. A late reading joins the current one.
+
+function dayOf(reading: Reading): string {
+  return reading.time.slice(0, 'YYYY-MM-DD'.length)
+}
+
+const days = new Subject<string>()
+const newDay = days.pipe(distinct())
+
+await using wal = await openWal(`${directory}/log`, {
+  // The log checks each record, and stores it as it came. `upcast` applies the schema's conversions to what you read.
+  encoding: json({ schema, upcast: stored => schema.parse(stored) }),
+  rotation: { trigger: newDay },
+  retention: { maxBytes: MAX_LOG_BYTES, holdForConsumers: ['daily'] },
+})
+
+// 2. Store each reading under a key of its own. Do not use `producer`, which takes a late reading for a duplicate.
+
+function keyOf({ sensor, bootId, counter }: Reading): string {
+  return JSON.stringify([sensor, bootId, counter])
+}
+
+function reportInvalid(error: unknown): void {
+  console.error(`message skipped: ${error instanceof z.ZodError ? z.prettifyError(error) : error}`)
+}
+
+function parse(payload: Buffer) {
+  try {
+    const record = JSON.parse(new TextDecoder('utf-8', { fatal: true }).decode(payload))
+    return { record, reading: schema.parse(record) }
+  } catch (error) {
+    reportInvalid(error)
+    return undefined
+  }
+}
+
+/** Resolves once the message may be acknowledged: its reading is on disk, or can never be stored. */
+async function store(payload: Buffer): Promise<void> {
+  const parsed = parse(payload)
+  if (parsed === undefined) return
+  const { record, reading } = parsed
+  days.next(dayOf(reading))
+
+  while (true) {
+    try {
+      await wal.append(record, { key: keyOf(reading), expectedVersion: 0 })
+      return
+    } catch (error) {
+      const code = error instanceof WalError ? error.code : undefined
+      if (code === 'WAL_WRONG_EXPECTED_VERSION') return // The key exists, so an earlier delivery is on disk.
+      if (code === 'WAL_INVALID_ENTRY' || code === 'WAL_ENTRY_TOO_LARGE') return reportInvalid(error)
+      if (code !== 'WAL_NO_SPACE') throw error
+      await sleep(FULL_LOG_DELAY_MS) // A full log makes a stream wait, but it rejects append().
+    }
+  }
+}
+
+// 3. Receive one message at a time, and connect again whenever the connection ends.
+
+/** Yields the messages of one connection. */
+async function* receive(): AsyncGenerator<Delivery> {
+  const client = mqtt.connect(brokerUrl, {
+    protocolVersion: 5,
+    clientId: CLIENT_ID,
+    clean: false,
+    properties: { sessionExpiryInterval: SESSION_NEVER_EXPIRES },
+    // A client that reconnects by itself sends old acknowledgements on the new connection.
+    // If the broker has lost the session, their numbers belong to other messages by then.
+    reconnectPeriod: 0,
+  })
+  const connection = new EventEmitter()
+
+  // Do not use the 'message' event, because the client would acknowledge without waiting for the log.
+  client.handleMessage = ({ payload }, acknowledge) => connection.emit('delivery', { payload, acknowledge })
+  client.on('close', () => connection.emit('close'))
+  client.on('error', error => console.error(`connection failed: ${error}`))
+  client.on('connect', async ({ sessionPresent }) => {
+    if (!sessionPresent && wal.lastIndex > 0) console.error('the broker has lost our queue, so readings may be missing')
+    try {
+      // A retained reading would come again with every connection, even after the log has forgotten its key.
+      await client.subscribeAsync(TOPIC, { qos: 1, rh: NO_RETAINED_MESSAGES })
+      console.log(`subscribed to ${TOPIC}`)
+    } catch (error) {
+      console.error(`subscription failed: ${error}`)
+      disconnect()
+    }
+  })
+
+  const disconnect = () => client.end(true)
+  shutdown.signal.addEventListener('abort', disconnect)
+  try {
+    for await (const [delivery] of on(connection, 'delivery', { close: ['close'] })) yield delivery
+  } finally {
+    shutdown.signal.removeEventListener('abort', disconnect)
+    disconnect()
+  }
+}
+
+async function recordFeed(): Promise<void> {
+  while (!shutdown.signal.aborted) {
+    for await (const { payload, acknowledge } of receive()) {
+      await store(payload)
+      acknowledge()
+    }
+    if (!shutdown.signal.aborted) await sleep(RECONNECT_DELAY_MS)
+  }
+}
+
+// 4. Tail the log into a view. A snapshot saves the totals with their last index, so a restart resumes exactly there.
+
+// To ignore a reading, return the totals unchanged.
+function addReading(totals: Totals, reading: Reading): Totals {
+  const day = dayOf(reading)
+  const { count, sum } = totals.get(day) ?? { count: 0, sum: 0 }
+  return totals.set(day, { count: count + 1, sum: sum + reading.celsius })
+}
+
+// An Observable of the totals. It runs while it has a subscriber.
+const projection = scanLog(wal, {
+  initial: () => new Map(),
+  evolve: addReading,
+  snapshots: snapshotStore<Totals>(`${directory}/snapshots`),
+  hold: wal.consumer('daily'), // The log keeps every entry after the last snapshot. If those fill it, the feed waits.
+})
+
+// 5. Answer queries. A new subscriber's first totals have every reading that was acknowledged before.
+
+function toRows(totals: Totals) {
+  const rows = Array.from(totals, ([day, { count, sum }]) => ({ day, count, mean: sum / count }))
+  return rows.sort((a, b) => a.day.localeCompare(b.day))
+}
+
+const server = createServer(async (_request, response) => {
+  try {
+    const rows = await firstValueFrom(projection.pipe(map(toRows))) // Copy in map(), because the totals keep changing.
+    response.setHeader('content-type', 'application/json').end(JSON.stringify(rows))
+  } catch (error) {
+    console.error(`query failed: ${error}`)
+    response.writeHead(503).end('try again')
+  }
+})
+server.listen(Number(httpPort), '127.0.0.1')
+
+// 6. Run until the shutdown. An error in the log or the view ends the program.
+//    A stop need not wait for the current message, because the broker keeps it until it is acknowledged.
+
+await Promise.race([recordFeed(), lastValueFrom(projection), once(shutdown.signal, 'abort')])
+server.close().closeAllConnections()
+
+// To record other data, change TOPIC, CLIENT_ID, `schema`, keyOf(), dayOf(), Totals, addReading() and toRows():
+// - A key has at most 255 bytes, and must be the same in every delivery. If two readings share one, the second is dropped
+//   without an error. So a counter alone is not enough. A UUID from the sender is, or a sensor with a time that never repeats.
+// - Readings arrive in any order. To keep the latest one in the view, compare their times.
+// - Keep all state in the view, as plain data. Once the log has deleted entries, a new or changed view needs a further step.
+//   See "Adding a view later" and "Changing a view" in docs/guides/projections.md.
+//
+// Before you go to production:
+// - The log forgets a key when retention deletes its entry, and would then count a repeat again. 64 MiB keep the last
+//   250,000 or so of these readings. Choose a bound that lasts longer than a sensor or the broker can repeat one.
+// - Publish with QoS 1. The broker queues nothing for us before our first subscription.
+// - By default, Mosquitto queues 1,000 messages while we are away or behind, drops further ones, and loses all at a restart.
+//   Raise `max_queued_messages`, and set `persistence true`. A crash of the broker still loses those since its last save.
+// - Each message waits for an fsync of its own. We measured 130 to 460 messages a second on a busy machine with two cores.
+// - Give each recorder its own CLIENT_ID, also in a trial. Otherwise, one takes the messages of the other.
+// - Run it under a supervisor that restarts it. It exits if the disk is too full for a snapshot.
+// - The snapshots are the only record of the deleted readings. Stop the program, and back up its whole directory.

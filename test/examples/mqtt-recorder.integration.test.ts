@@ -1,0 +1,260 @@
+// Runs the MQTT recorder against a real Mosquitto, and compares its answers with the readings that were published.
+import { once } from 'node:events'
+import { readFileSync, writeFileSync } from 'node:fs'
+import { type AddressInfo, createConnection, createServer, type Socket } from 'node:net'
+import { join } from 'node:path'
+import { pipeline } from 'node:stream'
+import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
+import { followWal } from 'walrus-wal'
+import { freePort } from '../extensions/jetstream/server.js'
+import { requireTools } from '../helpers/machine.js'
+import { programDirectory, startProgram } from '../helpers/program.js'
+import { replaceOnce } from '../helpers/replace.js'
+import { range } from '../system/contract/fixture.js'
+import { compileExamples } from './compile.js'
+import { connect, startBroker } from './mosquitto-server.js'
+
+requireTools('mosquitto')
+
+type Edit = [from: string, to: string]
+type Row = { day: string; count: number; mean: number }
+
+const until = (condition: () => unknown) => vi.waitUntil(condition, { timeout: 60_000, interval: 2 })
+
+const TEST_SETTINGS: Edit[] = [
+  ['64 * 1024 * 1024', '256 * 1024'],
+  ['RECONNECT_DELAY_MS = 500', 'RECONNECT_DELAY_MS = 20'],
+  ['await store(payload);', "await store(payload); console.log('handled', String(payload));"],
+  ['await sleep(FULL_LOG_DELAY_MS);', "console.log('refused'); await sleep(FULL_LOG_DELAY_MS);"],
+]
+
+/** Another writer fills the log behind a second hold, with readings that the view ignores. A line on stdin frees it. */
+const FULL_LOG: Edit[] = [
+  ['const day = dayOf(reading);', "if (reading.sensor === 'filler') return totals; const day = dayOf(reading);"],
+  [
+    'server.listen(',
+    `const blocker = wal.consumer('blocker')
+     const filler = { sensor: 'filler', bootId: 'x'.repeat(4000), counter: 0, time: '2000-01-01T00:00:00Z', celsius: 0 }
+     const paused = once(wal, 'pause')
+     while (wal.status !== 'paused') await Promise.race([wal.append(filler), paused])
+     process.stdin.unref().once('data', () => blocker.close())
+     server.listen(`,
+  ],
+]
+
+let example: string
+beforeAll(async () => {
+  example = readFileSync(join(await compileExamples('mqtt-recorder'), 'integrations/mqtt-recorder.js'), 'utf8')
+})
+
+/** Three sensors take turns, and each restarts its counter after 50 readings. A day has 144 readings. */
+function reading(n: number) {
+  return {
+    sensor: `sensor-${n % 3}`,
+    bootId: `boot-${Math.floor(n / 150)}`,
+    counter: Math.floor((n % 150) / 3),
+    time: new Date(n * 600_000).toISOString(),
+    celsius: (n * n) % 97,
+  }
+}
+
+const messageOf = (n: number) => JSON.stringify(reading(n))
+
+/** Delays every seventh reading to the end, and then repeats every fifth. */
+function disorder(numbers: number[]): number[] {
+  const isLate = (n: number) => n % 7 === 0
+  return [...numbers.filter(n => !isLate(n)), ...numbers.filter(isLate), ...numbers.filter(n => n % 5 === 0)]
+}
+
+function expectedRows(numbers: number[]): Row[] {
+  const readings = numbers.map(reading)
+  const days = new Set(readings.map(({ time }) => time.slice(0, 10)))
+  return Array.from(days, day => {
+    const values = readings.filter(({ time }) => time.startsWith(day)).map(({ celsius }) => celsius)
+    return { day, count: values.length, mean: values.reduce((a, b) => a + b) / values.length }
+  })
+}
+
+async function startProxy(brokerPort: number) {
+  let newest: Socket | undefined
+  const server = createServer({ noDelay: true }, socket => {
+    newest = socket
+    pipeline(socket, createConnection({ port: brokerPort, host: '127.0.0.1', noDelay: true }), socket, () => {})
+  })
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  onTestFinished(() => void server.close())
+  return { url: `mqtt://127.0.0.1:${(server.address() as AddressInfo).port}`, cut: () => newest?.resetAndDestroy() }
+}
+
+/** Starts a broker and a publisher. The recorders that `start()` runs share one directory. */
+async function setUp() {
+  const cwd = programDirectory()
+  const brokerPort = await freePort()
+  let broker = await startBroker(cwd, brokerPort)
+  const proxy = await startProxy(brokerPort)
+  const publisher = connect(`mqtt://127.0.0.1:${brokerPort}`)
+  await until(() => publisher.connected)
+
+  async function publish(messages: (string | Buffer)[], { retain = false } = {}) {
+    for (const message of messages) await publisher.publishAsync('readings', message, { qos: 1, retain })
+  }
+
+  async function restartBroker(signal: NodeJS.Signals) {
+    await broker.stop(signal)
+    await until(() => !publisher.connected)
+    broker = await startBroker(cwd, brokerPort)
+    await until(() => publisher.connected)
+  }
+
+  async function start(...edits: Edit[]) {
+    const code = [...TEST_SETTINGS, ...edits].reduce((text, [from, to]) => replaceOnce(text, from, to), example)
+    writeFileSync(join(cwd, 'main.mjs'), code)
+    const httpPort = await freePort()
+    const program = startProgram(cwd, 'main.mjs', proxy.url, 'data', String(httpPort))
+
+    const count = (text: string) => program.stdout.split(text).length - 1
+    const printed = (text: string, times = 1) =>
+      until(() => {
+        expect(program.child.exitCode, program.stderr).toBe(null)
+        return count(text) >= times
+      })
+
+    /** Queries the view once the recorder has reached a marker, which is published behind everything else. */
+    async function finalRows(): Promise<Row[]> {
+      await publish(['marker'])
+      await printed('handled marker')
+      const response = await fetch(`http://127.0.0.1:${httpPort}`)
+      return (await response.json()) as Row[]
+    }
+
+    async function stop() {
+      program.child.kill('SIGTERM')
+      expect(await program.ended, program.stderr).toBe(0)
+    }
+
+    return Object.assign(program, { count, printed, finalRows, stop })
+  }
+
+  async function startSubscribed(...edits: Edit[]) {
+    const recorder = await start(...edits)
+    await recorder.printed('subscribed')
+    return recorder
+  }
+
+  const stopBroker = () => broker.stop()
+  return { log: join(cwd, 'data/log'), cut: proxy.cut, publish, restartBroker, stopBroker, start, startSubscribed }
+}
+
+it('counts each reading once through 15 kills, cut connections, stops and restarts of the broker', async () => {
+  const [ROUNDS, READINGS_PER_ROUND] = [18, 120]
+  const { log, cut, publish, restartBroker, start, startSubscribed } = await setUp()
+  await (await startSubscribed()).stop()
+
+  for (const round of range(1, ROUNDS)) {
+    // The backlog keeps the recorder busy when each fault comes.
+    const last = round * READINGS_PER_ROUND
+    await publish(disorder(range(last - READINGS_PER_ROUND + 1, last)).map(messageOf))
+    const recorder = await start()
+    await recorder.printed('handled', 10 + round)
+    if (round % 5 === 0) await restartBroker('SIGTERM')
+    else cut()
+    await recorder.printed('handled', 90 + round)
+    if (round % 6 === 0) await recorder.stop()
+    else expect(await recorder.kill()).toBe('SIGKILL')
+    expect(recorder.stderr).not.toContain('lost our queue')
+  }
+
+  const recorder = await start()
+  expect(await recorder.finalRows()).toEqual(expectedRows(range(1, ROUNDS * READINGS_PER_ROUND)))
+  await recorder.stop()
+  await using follower = await followWal(log)
+  expect(follower.firstIndex).toBeGreaterThan(1)
+})
+
+it.for<[string, Edit]>([
+  [
+    'a producer instead of a key',
+    [
+      '{ key: keyOf(reading), expectedVersion: 0 })',
+      `{ producer: { id: reading.sensor + reading.bootId, sequence: reading.counter } })
+        .catch(error => error.code === 'WAL_DUPLICATE' || Promise.reject(error))`,
+    ],
+  ],
+  ['a key without the boot id', ['[sensor, bootId, counter]', '[sensor, counter]']],
+])('loses readings with %s', async ([, edit]) => {
+  const { publish, startSubscribed } = await setUp()
+  const recorder = await startSubscribed(edit)
+  await publish(disorder(range(1, 200)).map(messageOf))
+
+  const counted = (await recorder.finalRows()).reduce((sum, { count }) => sum + count, 0)
+  expect(counted).toBeGreaterThan(100)
+  expect(counted).toBeLessThan(200)
+})
+
+it('acknowledges nothing while the log is full, can stop then, and continues once there is space', async () => {
+  const { cut, publish, start, startSubscribed } = await setUp()
+  const stopped = await startSubscribed(...FULL_LOG)
+  await publish(range(1, 50).map(messageOf))
+  await stopped.printed('refused', 2)
+  await stopped.stop()
+
+  const recorder = await start(...FULL_LOG)
+  await recorder.printed('refused', 2)
+  cut()
+  recorder.child.stdin.write('\n')
+  expect(await recorder.finalRows()).toEqual(expectedRows(range(1, 50)))
+})
+
+it('reports and skips invalid messages', async () => {
+  const { publish, startSubscribed } = await setUp()
+  const recorder = await startSubscribed()
+  const changed = (fields: object) => JSON.stringify({ ...reading(1), ...fields })
+  const notUtf8 = Buffer.from(changed({ sensor: 'é' }), 'latin1')
+  const keyTooLong = changed({ sensor: 'x'.repeat(300) })
+  const invalid = ['', '{', 'null', changed({ celsius: 'warm' }), notUtf8, keyTooLong]
+  await publish([...invalid, messageOf(1)])
+
+  expect(await recorder.finalRows()).toEqual(expectedRows([1]))
+  await recorder.stop()
+  expect(recorder.stderr.match(/message skipped/g)).toHaveLength([...invalid, 'marker'].length)
+})
+
+it('rotates once for a new day, although late readings follow', async () => {
+  const { publish, startSubscribed } = await setUp()
+  const printRotations = "wal.on('rotate', ({ sealed }) => console.log('sealed at', sealed.lastIndex)); server.listen("
+  const recorder = await startSubscribed(['server.listen(', printRotations])
+  await publish([140, 141, 144, 142, 145, 143, 288].map(messageOf))
+
+  await recorder.finalRows()
+  expect(recorder.stdout.match(/sealed at \d+/g)).toEqual(['sealed at 2', 'sealed at 6'])
+})
+
+it('does not count a retained reading again after the log has deleted it', async () => {
+  const { log, cut, publish, startSubscribed } = await setUp()
+  const recorder = await startSubscribed()
+  await publish([messageOf(1)], { retain: true })
+  await publish(range(2, 60).map(n => JSON.stringify({ ...reading(n), padding: 'x'.repeat(8000) })))
+  await recorder.printed('handled', 60)
+  await using follower = await followWal(log)
+  expect(follower.firstIndex).toBeGreaterThan(1)
+
+  cut()
+  await recorder.printed('subscribed', 2)
+  expect(await recorder.finalRows()).toEqual(expectedRows(range(1, 60)))
+})
+
+it('warns and subscribes again if the broker has lost the session, and stops during an outage', async () => {
+  const { publish, restartBroker, stopBroker, startSubscribed } = await setUp()
+  const recorder = await startSubscribed()
+  await publish([messageOf(1)])
+  await recorder.printed('handled')
+
+  await restartBroker('SIGKILL')
+  await recorder.printed('subscribed', 2)
+  await publish([messageOf(2)])
+  expect(await recorder.finalRows()).toEqual(expectedRows([1, 2]))
+
+  await stopBroker()
+  await recorder.stop()
+  expect(recorder.stderr).toContain('the broker has lost our queue')
+})
