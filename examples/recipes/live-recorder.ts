@@ -1,11 +1,12 @@
 // Records a TCP feed of readings until SIGTERM, and connects again whenever the connection ends.
-// Parts 1 and 3 are those of ../6-recorder.ts. Its advice for production applies here too.
+// It reports and skips invalid lines. Before Node.js 24, run it with `npx tsx`. To adapt it, see the lists at the end.
 //
 //   node live-recorder.ts [PORT] [HOST] [DIRECTORY]
 //
 // - At a stop or a broken connection, it stores every whole line that it has read from the socket.
 // - TCP does not tell the feed what was stored. So lines in transit are lost, and a crash also loses those in memory.
-//   If your source can send them again, see "Acknowledging a source" in docs/guides/exactly-once-ingestion.md.
+//   What the feed sends while we are away is lost too, and a line that it sends twice counts twice.
+// - If your source redelivers what you have not acknowledged, copy ../integrations/mqtt-recorder.ts instead.
 import { once } from 'node:events'
 import { type AddressInfo, connect, createServer } from 'node:net'
 import { addAbortSignal } from 'node:stream'
@@ -126,3 +127,14 @@ async function serveSampleFeed(): Promise<number> {
   await once(server.listen(0, '127.0.0.1').unref(), 'listening')
   return (server.address() as AddressInfo).port
 }
+
+// To record other data, change `schema`, dayOf(), Totals and addReading():
+// - Every change of the day starts a segment. If readings can be late, use distinct() for `newDay`.
+// - Keep all state in the view, as plain data. Once the log has deleted entries, a new or changed view needs a further step.
+//   See "Adding a view later" and "Changing a view" in docs/guides/projections.md.
+//
+// Before you go to production:
+// - Raise the two bounds, which are tiny here. Each save writes the whole view, so raise SAVE_INTERVAL_MS too.
+// - While the log is full, the recorder does not read, so the feed may drop lines. A stop then waits for space.
+// - Run it under a supervisor that restarts it. It exits if the disk is too full for a snapshot.
+// - The snapshots are the only record of the deleted readings. Stop the program, and back up its whole directory.

@@ -1,10 +1,14 @@
 // Feeds the live recorder faster than it can store, so that its buffers are full when a connection ends.
 import { once } from 'node:events'
-import { type AddressInfo, createServer } from 'node:net'
+import { cpSync } from 'node:fs'
+import { type AddressInfo, createServer, type Socket } from 'node:net'
+import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { expect, it, onTestFinished } from 'vitest'
+import { expect, it, onTestFinished, vi } from 'vitest'
+import { json, openWal } from 'walrus-wal'
 import { startProgram } from '../helpers/program.js'
 import { replaceOnce } from '../helpers/replace.js'
+import { range } from '../system/contract/fixture.js'
 import { recipeCode, writeProgram } from './programs.js'
 
 const LINE = '{"time":"2010-01-01T06:00:00Z","celsius":3.5}\n'
@@ -15,20 +19,27 @@ const PROBE = `
   if (wal.lastIndex > 0) wal.once('pause', () => process.emit('SIGTERM'))
 `
 
-async function countLostLines(code: string): Promise<number> {
-  let connections = 0
-  const server = createServer(async socket => {
-    const isFirst = ++connections === 1
-    socket.on('error', () => undefined).write(LINE.repeat(isFirst ? 5000 : 100_000))
-    if (isFirst) await sleep(100).then(() => socket.resetAndDestroy())
-  })
+const forNode20 = (code: string) => `${replaceOnce(code, 'await using wal', 'const wal')}await wal.close()`
+
+/** Returns the port. */
+async function serveFeed(onConnection: (socket: Socket) => void): Promise<string> {
+  const server = createServer(socket => onConnection(socket.on('error', () => undefined)))
   await once(server.listen(0, '127.0.0.1'), 'listening')
   onTestFinished(() => void server.close())
+  return String((server.address() as AddressInfo).port)
+}
 
-  const forNode20 = `${replaceOnce(code, 'await using wal', 'const wal')}await wal.close()`
-  const slow = replaceOnce(forNode20, 'SAVE_INTERVAL_MS = 100', 'SAVE_INTERVAL_MS = 1000')
+async function countLostLines(code: string): Promise<number> {
+  let connections = 0
+  const port = await serveFeed(async socket => {
+    const isFirst = ++connections === 1
+    socket.write(LINE.repeat(isFirst ? 5000 : 100_000))
+    if (isFirst) await sleep(100).then(() => socket.resetAndDestroy())
+  })
+
+  const slow = replaceOnce(forNode20(code), 'SAVE_INTERVAL_MS = 100', 'SAVE_INTERVAL_MS = 1000')
   const cwd = writeProgram(replaceOnce(slow, 'socket.setKeepAlive(', `${PROBE}socket.setKeepAlive(`))
-  const program = startProgram(cwd, 'main.mjs', `${(server.address() as AddressInfo).port}`)
+  const program = startProgram(cwd, 'main.mjs', port)
   expect(await program.ended, program.stderr).toBe(0)
 
   const total = (pattern: RegExp) => program.stdout.match(pattern)!.reduce((sum, count) => sum + Number(count), 0)
@@ -42,4 +53,54 @@ it('stores every whole line that it has read before a reset or SIGTERM', async (
 it("loses lines if it does not empty the socket's buffer", async () => {
   const broken = replaceOnce(recipeCode('live-recorder'), 'let chunk = socket.read()', 'let chunk = null')
   expect(await countLostLines(broken)).toBeGreaterThan(0)
+})
+
+type Reading = { time: string; celsius: number }
+
+function reportOf(readings: Reading[]): string {
+  const days = new Set(readings.map(({ time }) => time.slice(0, 10)))
+  const rows = Array.from(days, day => {
+    const values = readings.filter(({ time }) => time.startsWith(day)).map(({ celsius }) => celsius)
+    const mean = values.reduce((a, b) => a + b) / values.length
+    return `${day}: ${values.length} readings, mean ${mean.toFixed(3)} °C\n`
+  })
+  return rows.join('')
+}
+
+it('has a view that equals the stored lines after kills', async () => {
+  const [KILLS, LINES_PER_RUN] = [8, 10_000]
+  const invalidLines = 'sius":1}\n{"status":"up"}\n'
+  const sockets: Socket[] = []
+  const port = await serveFeed(socket => sockets.push(socket))
+  const until = (condition: () => unknown) => vi.waitUntil(condition, { timeout: 60_000, interval: 2 })
+
+  const printRotations = "wal.on('rotate', () => console.error('rotated'))\nawait Promise.race("
+  const cwd = writeProgram(replaceOnce(forNode20(recipeCode('live-recorder')), 'await Promise.race(', printRotations))
+  const stored: Reading[] = []
+
+  for (const run of range(1, KILLS)) {
+    const minutes = range(1, LINES_PER_RUN).map(n => 3 * (run * LINES_PER_RUN + n))
+    const sent = minutes.map(minute => ({ time: new Date(minute * 60_000).toISOString(), celsius: minute % 31 }))
+    const program = startProgram(cwd, 'main.mjs', port)
+    await until(() => sockets.length === run)
+    sockets.at(-1)!.write(invalidLines + sent.map(reading => `${JSON.stringify(reading)}\n`).join(''))
+    await until(() => program.stderr.split('rotated').length > run + 2)
+    expect(await program.kill()).toBe('SIGKILL')
+    expect(program.stderr.match(/line skipped/g)).toHaveLength(2)
+
+    // The recorder must do its own recovery, so read a copy. Retention has deleted lines, but lastIndex counts them.
+    const copy = join(cwd, `copy-${run}`)
+    cpSync(join(cwd, 'data/feed/log'), copy, { recursive: true })
+    await using wal = await openWal(copy, { encoding: json<Reading>() })
+    stored.push(...sent.slice(0, wal.lastIndex - stored.length))
+    const entries = await wal.replay({ from: wal.firstIndex }).toArray()
+    expect(entries.map(({ data }) => data)).toEqual(stored.slice(wal.firstIndex - 1))
+    if (run === KILLS) expect(wal.firstIndex).toBeGreaterThan(1)
+  }
+
+  const last = startProgram(cwd, 'main.mjs', port)
+  await until(() => sockets.length > KILLS)
+  last.child.kill('SIGTERM')
+  expect(await last.ended, last.stderr).toBe(0)
+  expect(last.stdout).toBe(reportOf(stored))
 })
