@@ -10,6 +10,9 @@ export interface BatchOptions {
    * the call rejects with `WAL_DUPLICATE` once that one is committed. Gaps are allowed, so never continue past an
    * append that failed for another reason. `contiguous: true` rejects a gap with `WAL_MISMATCH`.
    *
+   * Use it only for a source that you read in order from a position. MQTT and queues can reorder their messages, so give
+   * each of those a `key` and `expectedVersion: 0` instead.
+   *
    * An empty batch advances the sequence too. At or below the stored sequence it resolves without any effect or check.
    * Entries at a sequence that an empty batch stored reject with `WAL_MISMATCH`, because they are not in the log.
    *
