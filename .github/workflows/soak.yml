@@ -22,8 +22,6 @@ jobs:
         with:
           go-version: stable
       - uses: mamba-org/setup-micromamba@v2
-      # PostgreSQL runs as nobody from build/tools, and Ubuntu closes a home directory to other users.
-      - run: chmod o+x "$HOME"
       - run: npm ci
       - run: sudo env "PATH=$PATH" bash scripts/install-test-tools.sh --soak
       - run: sudo env "PATH=$PATH" npm run soak -- all --minutes 90

@@ -1,7 +1,7 @@
 // Replicated servers on loopback. Every link, from a host to a server and between servers, has a round trip of 1 ms.
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { appendFileSync, chmodSync, chownSync, existsSync, mkdirSync, writeFileSync } from 'node:fs'
+import { appendFileSync, chmodSync, chownSync, existsSync, mkdirSync, realpathSync, writeFileSync } from 'node:fs'
 import { connect, createServer } from 'node:net'
 import { dirname, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -11,10 +11,10 @@ import { freePort } from './free-port.mjs'
 const ROUND_TRIP_MS = 1
 const TOOLS = fileURLToPath(new URL('../../build/tools', import.meta.url))
 const NATS_SERVER = join(TOOLS, 'nats-server')
-const POSTGRES_BIN = join(TOOLS, 'conda/postgres/bin')
+const POSTGRES = join(TOOLS, 'postgres')
 
 export const lacksServers = () =>
-  !(existsSync(NATS_SERVER) && existsSync(POSTGRES_BIN)) && 'run scripts/install-test-tools.sh to install the servers'
+  !(existsSync(NATS_SERVER) && existsSync(POSTGRES)) && 'run scripts/install-test-tools.sh to install the servers'
 
 /** Returns a free port for a server, and the port of a proxy that delays what is sent to it. */
 async function delayedPort() {
@@ -66,6 +66,7 @@ export async function startNatsCluster(context) {
 
 /** A primary whose commits wait until one of two standbys has synced them, like a majority of three NATS servers. */
 export async function startPostgresCluster(context) {
+  const bin = dirname(realpathSync(POSTGRES))
   const directory = join(context.directory, 'postgres')
   mkdirSync(directory)
   // PostgreSQL does not run as root, and the other user must be able to pass through the temporary directories.
@@ -79,7 +80,7 @@ export async function startPostgresCluster(context) {
   const configure = (name, text) => appendFileSync(join(directory, name, 'postgresql.conf'), `${text}\n`)
 
   const primary = await delayedPort()
-  run(join(POSTGRES_BIN, 'initdb'), '-D', 'primary', '-U', 'bench', '-A', 'trust', '--no-sync', '--no-locale')
+  run(join(bin, 'initdb'), '-D', 'primary', '-U', 'bench', '-A', 'trust', '--no-sync', '--no-locale')
   configure('primary', "listen_addresses = '127.0.0.1'\nunix_socket_directories = ''\nwal_keep_size = 1GB")
   const standbys = ['standby1', 'standby2']
   for (const name of standbys) {
@@ -89,7 +90,7 @@ export async function startPostgresCluster(context) {
   }
   configure('primary', "synchronous_standby_names = 'ANY 1 (*)'")
   const start = (name, port) =>
-    startServer(context, join(POSTGRES_BIN, 'postgres'), ['-D', name, '-p', port], options, 'SIGQUIT')
+    startServer(context, join(bin, 'postgres'), ['-D', name, '-p', port], options, 'SIGQUIT')
   start('primary', primary.port)
 
   const { default: pg } = await import('pg')

@@ -33,7 +33,7 @@ export async function startOpenSearch() {
   }
   // OpenSearch refuses to run as root. In a user namespace without a mapping, it is nobody and keeps its files.
   const args = ['--user', program, ...Object.entries(settings).map(([name, value]) => `-E${name}=${value}`)]
-  const server = spawn('unshare', args, { env, stdio: ['ignore', 'ignore', 'inherit'] })
+  const server = spawn('unshare', args, { cwd: base, env, stdio: ['ignore', 'ignore', 'inherit'] })
   const ended = once(server, 'exit')
   onTestFinished(async () => {
     server.kill('SIGKILL')

@@ -1,9 +1,8 @@
 import { type SpawnOptionsWithoutStdio, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { chownSync, existsSync, rmSync, writeFileSync } from 'node:fs'
-import { join } from 'node:path'
-import { requireTools } from '../helpers/machine.js'
-import { fromRoot } from '../helpers/project.js'
+import { chownSync, copyFileSync, realpathSync, rmSync, writeFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
+import { findTool, requireTools } from '../helpers/machine.js'
 import { execFileSync } from '../helpers/sync-process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
@@ -17,7 +16,7 @@ export interface PostgresServer {
   stop(signal?: 'SIGINT' | 'SIGQUIT'): Promise<void>
 }
 
-/** Neither PostgreSQL nor PgBouncer runs as root. */
+/** Neither PostgreSQL nor PgBouncer runs as root. Their user may be unable to reach the checkout, so they run outside it. */
 const user = process.getuid?.() === 0 ? { uid: 65534, gid: 65534 } : undefined
 
 function serverDirectory(name: string): string {
@@ -46,8 +45,8 @@ async function launch(program: string, args: string[], options: SpawnOptionsWith
 
 /** Starts a temporary server with logical replication, or a standby of `primary`. It listens only on a Unix socket. */
 export async function startPostgres(primary?: PostgresServer): Promise<PostgresServer> {
-  const bin = fromRoot('build/tools/conda/postgres/bin')
-  if (!existsSync(bin)) throw new Error('PostgreSQL is not installed. Run scripts/install-test-tools.sh.')
+  requireTools('postgres')
+  const bin = dirname(realpathSync(findTool('postgres')!))
   const directory = serverDirectory('postgres')
   const options = { ...user, cwd: directory, env: { PATH: process.env['PATH'], PGDATA: directory, LC_ALL: 'C' } }
   const run = (program: string, ...args: string[]) =>
@@ -101,7 +100,9 @@ export async function startPgBouncer(server: PostgresServer): Promise<{ url: str
     'server_login_retry = 0',
   ]
   writeFileSync(join(directory, 'pgbouncer.ini'), settings.join('\n'))
-  const shutDown = await launch('pgbouncer', ['pgbouncer.ini'], { ...user, cwd: directory }, /process up/)
+  const program = join(directory, 'pgbouncer')
+  copyFileSync(findTool('pgbouncer')!, program)
+  const shutDown = await launch(program, ['pgbouncer.ini'], { ...user, cwd: directory }, /process up/)
 
   return {
     url: `postgres://postgres@${encodeURIComponent(directory)}:6432/postgres`,
