@@ -3,9 +3,9 @@ import { crc32OfAll } from '../../codec/bytes/crc32.js'
 import { entryChecksum } from '../../codec/record/checksum.js'
 import { ATTRIBUTE_FLAGS, type EntryFields, FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION } from '../../codec/record/format.js'
 import { unpackAttributes } from '../../codec/record/stored-payload.js'
+import { createEntry } from '../../core/entry.js'
 import { WalError } from '../../core/errors.js'
 import type { CompleteEntry } from '../../core/keys.js'
-import type { Entry } from '../../core/types/entries.js'
 import { isCount } from '../../util/shape.js'
 
 /*
@@ -230,13 +230,11 @@ export class Frame implements FrameHeader {
     const flags = view.getUint32(offset + 4, true)
     const inTransaction = (flags & FLAG_IN_TRANSACTION) !== 0
     const start = offset + ENTRY_BYTES + (inTransaction ? TRANSACTION_ID_BYTES : 0)
-    const entry: Entry<Buffer> = {
-      index,
-      term: view.getFloat64(offset + 20, true),
-      timestamp: view.getFloat64(offset + 12, true),
-      data: new BufferView(this.#buffer, view.byteOffset + start, view.getUint32(offset, true)),
-      checksum: view.getUint32(offset + 8, true),
-    }
+    const term = view.getFloat64(offset + 20, true)
+    const timestamp = view.getFloat64(offset + 12, true)
+    const data = new BufferView(this.#buffer, view.byteOffset + start, view.getUint32(offset, true))
+    const checksum = view.getUint32(offset + 8, true)
+    const entry = createEntry(index, term, timestamp, data, checksum)
     if (inTransaction) entry.transactionId = this.#bytes.toString('hex', offset + ENTRY_BYTES, start)
     if ((flags & ATTRIBUTE_FLAGS) !== 0) unpackAttributes(entry, flags)
     return entry as CompleteEntry<Buffer>

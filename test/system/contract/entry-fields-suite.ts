@@ -32,5 +32,33 @@ export function entryFieldsSuite(createFixture: FixtureFactory): void {
       await walError(importWith(other), 'WAL_MISMATCH')
       expect(await collectEntries(wal.replay())).toMatchObject([{ [name]: value }, { [name]: other }])
     })
+
+    test('has the same place in the plain objects of replay(), get() and a consumer', async () => {
+      const wal = await createFixture().open()
+      await wal.append('plain')
+      await wal.append('keyed', { key: 'a' })
+      const transaction = wal.transaction()
+      transaction.append('full', { key: 'a', headers: { a: '1' } })
+      await transaction.commit()
+
+      const consumed: object[] = []
+      const running = wal.consumer('reader').run(entries => void consumed.push(...entries))
+      await wal.waitForProcessed('reader', 3)
+      const replayed = await collectEntries(wal.replay())
+      const fetched = await Promise.all(replayed.map(({ index }) => wal.get(index)))
+      await wal.close()
+      await running
+
+      const always = ['index', 'term', 'timestamp', 'data', 'checksum']
+      const expected = [
+        always,
+        [...always, 'key', 'version'],
+        [...always, 'transactionId', 'key', 'version', 'headers'],
+      ]
+      for (const entries of [replayed, fetched, consumed]) {
+        expect(entries.map(entry => Object.keys(entry!))).toEqual(expected)
+        for (const entry of entries) expect(Object.getPrototypeOf(entry)).toBe(Object.prototype)
+      }
+    })
   })
 }
