@@ -15,6 +15,7 @@ import { operations } from './operations.mjs'
 import { footprint, jobs, peers } from './peers.mjs'
 import { producers } from './producers.mjs'
 import { reasons } from './reasons.mjs'
+import { recorder } from './recorder.mjs'
 import { service } from './service.mjs'
 import { stalls } from './stalls.mjs'
 import { state } from './state.mjs'
@@ -46,6 +47,7 @@ export const workloads = Object.entries({
   logs,
   jobs,
   footprint,
+  recorder,
   state,
   examples,
   reasons,

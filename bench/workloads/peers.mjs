@@ -14,6 +14,7 @@ import { stores } from '../lib/stores.mjs'
 import { commandContender, histories } from './commands.mjs'
 import { lineJobs } from './lines.mjs'
 import { newestEntry } from './newest-entry.mjs'
+import { oldGeneration } from './old-generation.mjs'
 import { programJobs } from './programs.mjs'
 import { serviceJob } from './service.mjs'
 import { serviceMemory } from './service-memory.mjs'
@@ -260,7 +261,12 @@ export const jobs = [
 
 export const footprint = [
   serviceMemory,
-  { name: 'recovery', title: 'Start after `kill -9`, mostly the loading of code', ...coldStartWorkload(50_000) },
+  oldGeneration,
+  {
+    name: 'recovery',
+    title: 'Start after `kill -9`, of which about half is the loading of code',
+    ...coldStartWorkload(50_000),
+  },
   { name: 'disk', title: 'Size by default, where only LevelDB compresses', ...diskWorkload() },
   { name: 'disk-gzip', title: "Size with `compression: 'gzip'`", ...diskWorkload('gzip') },
 ]
