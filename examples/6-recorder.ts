@@ -5,7 +5,7 @@
 //
 // A line of the file looks like {"time":"2010-01-01T01:00:00Z","celsius":4.1}. Without arguments, it records a sample.
 // Before Node.js 24, run it with `npx tsx`. To adapt it, see the lists at the end.
-// For a source that cannot start over, such as a socket, copy recipes/live-recorder.ts instead.
+// If your source cannot start over, copy recipes/live-recorder.ts (TCP) or integrations/mqtt-recorder.ts (MQTT) instead.
 import { createReadStream, mkdirSync, writeFileSync } from 'node:fs'
 import { pipeline } from 'node:stream/promises'
 import { distinctUntilChanged, firstValueFrom, lastValueFrom, Subject } from 'rxjs'
@@ -16,6 +16,8 @@ import { z } from 'zod'
 const SAVE_INTERVAL_MS = 100
 const REPLAYED_ENTRIES = 3
 
+// The schema runs three times for each reading: announceDays() needs a valid time, the log checks what it stores, and
+// `upcast` converts what you read. The log stores a record as it came, so z.coerce or a default needs that third run.
 const schema = z.object({ time: z.iso.datetime(), celsius: z.number() })
 
 type Reading = z.infer<typeof schema>
@@ -36,10 +38,14 @@ const days = new Subject<string>()
 const newDay = days.pipe(distinctUntilChanged())
 
 await using wal = await openWal(`${directory}/log`, {
-  // The log checks each record, and stores it as it came. `upcast` applies the schema's conversions to what you read.
   encoding: json({ schema, upcast: stored => schema.parse(stored) }),
   rotation: { trigger: newDay },
-  retention: { maxBytes: 256 * 1024, holdForConsumers: ['daily'] }, // The bound on disk.
+  retention: {
+    // This bounds the segments. The log takes about 500 KiB, because it reserves another 256 KiB for a full disk.
+    maxBytes: 256 * 1024,
+    // Retention starts before the view does. This name tells it to keep every entry that the view has not saved.
+    holdForConsumers: ['daily'],
+  },
   highWaterMark: 16 * 1024, // The bound in memory, in bytes.
 })
 
@@ -69,19 +75,25 @@ function addReading(totals: Totals, reading: Reading): Totals {
   return totals.set(day, { count: count + 1, sum: sum + reading.celsius })
 }
 
-// An Observable of the totals. It runs while it has a subscriber.
+// An Observable of the totals. It emits them each time it has caught up with the log, and not for each entry.
+// Its first subscriber starts it, and further ones share it. It stops when the last one leaves, or the log closes.
 const projection = scanLog(wal, {
   initial: () => new Map(),
   evolve: addReading,
   snapshots: snapshotStore<Totals>(`${directory}/snapshots`),
   saveIntervalMs: SAVE_INTERVAL_MS,
-  hold: wal.consumer('daily'), // The log keeps every entry after the last snapshot. If those fill it, the import waits.
+  // This is the consumer that `holdForConsumers` names. The view moves it to each snapshot, so that retention may delete
+  // the entries up to there. If unsaved entries fill the log, the import waits for a save.
+  hold: wal.consumer('daily'),
 })
 
 // 4. Run both until the file is stored. An error in either ends the program.
 
+// lastValueFrom() subscribes, so the view runs from here until `await using` closes the log at the end of the program.
 await Promise.race([importFile(), lastValueFrom(projection)])
-const rows = await firstValueFrom(projection) // Waits until the view has every stored reading.
+
+// A new subscriber's first value includes every reading that was stored before it subscribed.
+const rows = await firstValueFrom(projection)
 
 for (const [day, { count, sum }] of rows) {
   console.log(`${day}: ${count} readings, mean ${(sum / count).toFixed(3)} °C`)
@@ -118,3 +130,4 @@ function writeSampleFile(): string {
 // - Raise the two bounds, which are tiny here. Each save writes the whole view, so raise SAVE_INTERVAL_MS too.
 // - The snapshots are the only record of the deleted readings. Stop the program, and back up its whole directory.
 // - A changed addReading() continues from the old totals. To compute them again, import into a new directory.
+//   If you no longer have the input, see "Changing a view" and "Adding a view later" in docs/guides/projections.md.

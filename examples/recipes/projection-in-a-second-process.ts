@@ -4,6 +4,8 @@
 // - Pass a position, and never an index. After a restore, the same index can name an entry that the view has not seen.
 // - Do not let the writer load the snapshots instead. It could see one that is not fsynced yet, and delete entries
 //   that the view needs again after a power loss.
+// - List the hold in the writer's `holdForConsumers`, and do not use 'drop-oldest'. A follower can check neither.
+// - Let `maxBytes` hold several save intervals of entries. A follower does not see a full log, so it saves no sooner.
 // - Run only one copy of the projection at a time. While it is down, the log fills up and pauses.
 import { readFile, rename, writeFile } from 'node:fs/promises'
 import { pipeline } from 'node:stream/promises'
@@ -28,16 +30,22 @@ async function publishPosition(position: string): Promise<void> {
   await rename(`${POSITION_FILE}.new`, POSITION_FILE)
 }
 
-/** Returns a query, and an Observable that keeps the view current. */
+/** Returns the view and a query. The view runs while it has a subscriber, and emits each time it has caught up. */
 function createProjection(follower: WalFollower<Sale>) {
   const projection = scanLog(follower, {
     initial: () => ({ cents: 0 }),
     evolve: (view, sale) => ({ cents: view.cents + sale.cents }),
     snapshots: snapshotStore<View>(SNAPSHOT_DIRECTORY),
     saveIntervalMs: SAVE_INTERVAL_MS,
+    // scanLog() calls seek() once a snapshot is durable. This object stands in for the writer's consumer.
     hold: { name: 'takings', seek: ({ position }) => publishPosition(position) },
   })
-  const totalCents = () => firstValueFrom(projection.pipe(map(view => view.cents)))
+
+  // The answer has every sale that the follower has seen. To include the very latest, await follower.catchUp() first.
+  function totalCents(): Promise<number> {
+    return firstValueFrom(projection.pipe(map(view => view.cents)))
+  }
+
   return { totalCents, projection }
 }
 
@@ -87,7 +95,7 @@ const { totalCents, projection } = createProjection(follower)
 const projecting = projection.subscribe()
 
 await pipeline([{ cents: 250 }, { cents: 400 }], wal.writable())
-await hold.waitForCaughtUp()
+await hold.waitForCaughtUp() // The view has saved both sales, and the writer has moved the hold.
 console.log(await totalCents()) // 650 (first run)
 
 projecting.unsubscribe()
