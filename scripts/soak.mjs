@@ -39,6 +39,11 @@ const TESTS = {
     about: 'Whole applications in virtual time',
     commands: ['--single-threaded-gc --min-semi-space-size=32 scripts/simulate.mjs'],
   },
+  recorder: {
+    about: 'The recorder example on a year of weather, through 30 kills, and through power losses: [-t PATTERN]',
+    commands: [BUILD, `${VITEST} test/examples/recorder.integration.test.ts`],
+    env: inFull,
+  },
   kill9: {
     about: 'Killed processes: [log|archive|consumers]',
     commands: [BUILD, compile('kills'), 'build/kills/main.js'],

@@ -1,12 +1,16 @@
 // Checks what the guides say about the place of a triggered rotation, and about holding a log at a snapshot.
 import { once } from 'node:events'
+import { rmSync } from 'node:fs'
 import { PassThrough, Readable, Transform } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { distinctUntilChanged, fromEvent, type Observable, Subject } from 'rxjs'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { shareWal } from '../../src/extensions/shared/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
-import { json, openWal, snapshotStore } from '../../src/index.js'
+import { followWal, json, openWal, snapshotStore } from '../../src/index.js'
 import { closeAfterEach } from '../helpers/open-log.js'
+import { CAN_SHARE } from '../helpers/platform.js'
+import { tempDirectory } from '../helpers/temp-directory.js'
 import { turns, walError } from '../helpers/waiting.js'
 
 const track = closeAfterEach()
@@ -39,9 +43,9 @@ describe('a triggered rotation under backpressure', () => {
       },
     })
 
-  function bySubject(stage: (fire: () => void) => unknown): Setup {
+  function bySubject(stage: (fire: () => void) => unknown, ...laterStages: Transform[]): Setup {
     const trigger = new Subject<void>()
-    return { trigger, stages: [Readable.from(rows), stage(() => trigger.next())] }
+    return { trigger, stages: [Readable.from(rows), stage(() => trigger.next()), ...laterStages] }
   }
 
   function byDataEvent(...laterStages: Transform[]): Setup {
@@ -77,10 +81,41 @@ describe('a triggered rotation under backpressure', () => {
 
   it.each([
     ["the 'data' event of an earlier stream", () => byDataEvent(through())],
+    ['a generator before another stage', () => bySubject(generator, through())],
     ['a Transform', () => bySubject(transform)],
   ])('is early from %s', async (_, setup) => {
     const [, second] = await segmentStarts(setup())
     expect(second).toBeLessThan(DAY_STARTS[1]!)
+  })
+
+  it('is exact for each further pipeline through the same generator', async () => {
+    const trigger = new Subject<void>()
+    const wal = await open(trigger)
+    const announceDays = generator(() => trigger.next())
+    for (const part of [rows.slice(0, 30), rows.slice(30)])
+      await pipeline(Readable.from(part), announceDays, wal.writable())
+    expect(wal.segments().map(segment => segment.firstIndex)).toEqual(DAY_STARTS)
+  })
+
+  it('is exact if it fires for every record, and leaves no backpressure behind', async () => {
+    const source = Readable.from(rows).pause()
+    const wal = await open(fromEvent(source, 'data'))
+    await pipeline(source, wal.writable({ producer: { id: 'rows' } }))
+    expect(wal.segments()).toHaveLength(rows.length)
+    expect(wal.writableNeedDrain).toBe(false)
+  })
+
+  it.runIf(CAN_SHARE)('is not exact on a shared log', async () => {
+    const directory = tempDirectory('trigger')
+    onTestFinished(() => rmSync(directory, { recursive: true }))
+    const { trigger, stages } = bySubject(generator)
+    const wal = track(await shareWal(directory, { encoding: json(), rotation: { trigger } }))
+    await pipeline([...stages, wal.writable()] as NodeJS.ReadWriteStream[])
+    await wal.close()
+
+    const follower = track(await followWal(directory))
+    expect(follower.committedIndex).toBe(rows.length)
+    expect(follower.segments().map(segment => segment.firstIndex)).not.toEqual(DAY_STARTS)
   })
 
   it('is not exact if the trigger is a Readable', async () => {

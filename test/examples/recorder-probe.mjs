@@ -40,6 +40,7 @@ function measureLog() {
 
 subscribe('walrus:pause', () => (isPaused = true))
 subscribe('walrus:resume', () => (isPaused = false))
+subscribe('walrus:rotate', ({ sealed: { firstIndex, lastIndex } }) => report({ sealed: { firstIndex, lastIndex } }))
 subscribe('walrus:commit', ({ lastIndex }) => {
   committed = lastIndex
   quietTicks = 0
@@ -73,14 +74,6 @@ fs.rename = (from, to, done) => {
     if ((isDue('saved while paused') && isPaused && index === committed) || isDue('after snapshot', index)) die()
     done(error)
   })
-}
-
-// Holds back the timer between two saves until the log is full, so that the next snapshot has every stored entry.
-const { setInterval } = globalThis
-globalThis.setInterval = (callback, ...rest) => {
-  const isOfRxjs = new Error().stack.includes('intervalProvider')
-  if (!isOfRxjs || !isDue('saved while paused')) return setInterval(callback, ...rest)
-  return setInterval(() => {}, ...rest)
 }
 
 const watch = setInterval(() => {

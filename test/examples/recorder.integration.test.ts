@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { programDirectory, startProgram } from '../helpers/program.js'
 import { fromRoot } from '../helpers/project.js'
+import { readProjectFile } from '../helpers/project-files.js'
 import { replaceOnce } from '../helpers/replace.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { compileExamples } from './compile.js'
@@ -17,15 +18,30 @@ type Reading = { time: string; celsius: number }
 type Edit = [from: string, to: string]
 type Moment = (typeof MOMENTS)[number] | 'source read'
 
-/** What recorder-probe.mjs reports: the files of the log at each commit, and the state at a kill. */
+/** What recorder-probe.mjs reports: the files of the log at each commit, each sealed segment, and the state at a kill. */
 interface ProbeEvent {
   starts?: number[]
   segmentBytes?: number
   directoryBytes?: number
+  sealed?: { firstIndex: number; lastIndex: number }
   killed?: { isPaused: boolean; bytesRead: number }
 }
 
 const NO_PRODUCER: Edit = ["{ producer: { id: 'readings' } }", '']
+/** After its first save, the view then saves only when the log is full. */
+const RARE_SAVES: Edit = ['SAVE_INTERVAL_MS = 100', 'SAVE_INTERVAL_MS = 3_600_000']
+/** Like the common CSV parsers, it emits strings, and also a last row that has no newline. */
+const CSV_PARSER = `async function* (chunks) {
+  const text = (await Array.fromAsync(chunks)).join('')
+  for (const row of text.trim().split('\\n')) {
+    const [time, celsius] = row.split(',')
+    yield { time, celsius }
+  }
+}`
+const CSV_INPUT: Edit[] = [
+  ["lines({ as: 'json' })", CSV_PARSER],
+  ['z.number()', 'z.coerce.number()'],
+]
 
 const year: Reading[] = readFileSync(
   fromRoot('node_modules/vega-datasets/data/seattle-weather-hourly-normals.csv'),
@@ -40,6 +56,7 @@ const year: Reading[] = readFileSync(
 const firstDays = (count: number) => year.slice(0, count * 24)
 const dayOf = (reading: Reading | undefined) => reading?.time.slice(0, 10)
 const ndjson = (readings: Reading[]) => readings.map(reading => `${JSON.stringify(reading)}\n`).join('')
+const csv = (readings: Reading[]) => readings.map(({ time, celsius }) => `${time},${celsius}\n`).join('')
 
 /** These are padded, so that about 1,000 of them fill the log. */
 function largeReadings(count: number, stepMs: number): Reading[] {
@@ -68,8 +85,7 @@ class Recorder {
   #readings: Reading[] = []
 
   constructor(readings: Reading[], ...edits: Edit[]) {
-    const edited = edits.reduce((code, [from, to]) => replaceOnce(code, from, to), source)
-    writeFileSync(this.path('main.mjs'), edited)
+    this.setEdits(...edits)
     this.setInput(readings)
   }
 
@@ -77,9 +93,14 @@ class Recorder {
     return join(this.#cwd, ...names)
   }
 
-  setInput(readings: Reading[], suffix = ''): void {
+  setEdits(...edits: Edit[]): void {
+    const edited = edits.reduce((code, [from, to]) => replaceOnce(code, from, to), source)
+    writeFileSync(this.path('main.mjs'), edited)
+  }
+
+  setInput(readings: Reading[], text = ndjson(readings)): void {
     this.#readings = readings
-    writeFileSync(this.path('input'), ndjson(readings) + suffix)
+    writeFileSync(this.path('input'), text)
   }
 
   async #node(expectedEnd: number | string, ...args: string[]) {
@@ -131,6 +152,12 @@ class Recorder {
     return this.#readings.filter((reading, at, all) => dayOf(reading) !== dayOf(all[at - 1]) && !starts.has(at + 1))
   }
 
+  segmentsWithTwoDays() {
+    const dayAt = (index: number) => dayOf(this.#readings[index - 1])
+    const segments = this.#events().flatMap(event => event.sealed ?? [])
+    return segments.filter(({ firstIndex, lastIndex }) => dayAt(firstIndex) !== dayAt(lastIndex))
+  }
+
   /** Cuts the end off the newest snapshots. */
   damageSnapshots(count = Number.POSITIVE_INFINITY): void {
     const names = readdirSync(this.path('data/snapshots')).filter(name => name.endsWith('.snapshot'))
@@ -148,10 +175,14 @@ describe('the recorder, on a year of weather', () => {
     for (let kill = 0; kill < kills; kill++) {
       // The end of the file is left for the last run, because a run can pass its target by a full log.
       const target = Math.ceil(((kill + 0.3) / kills) * year.length * 0.7)
-      await recorder.killAt(MOMENTS[kill % MOMENTS.length]!, target)
+      const moment = MOMENTS[kill % MOMENTS.length]!
+      if (moment === 'saved while paused') recorder.setEdits(RARE_SAVES)
+      await recorder.killAt(moment, target)
+      recorder.setEdits()
     }
     await recorder.expectExact()
     expect(recorder.daysInsideASegment()).toEqual([])
+    expect(recorder.segmentsWithTwoDays()).toEqual([])
     expect(recorder.peak('segmentBytes')).toBeLessThanOrEqual(MAX_BYTES)
     expect(recorder.peak('directoryBytes')).toBeLessThanOrEqual(MAX_DIRECTORY_BYTES)
   })
@@ -171,15 +202,46 @@ describe('the recorder, on a year of weather', () => {
 })
 
 describe('an edited recorder', () => {
-  it("applies its schema's conversions", async () => {
-    const asText = firstDays(2).map(({ time, celsius }) => ({ time, celsius: `${celsius}` as never }))
-    const recorder = new Recorder(asText, ['z.number()', 'z.coerce.number()'])
-    expect(await recorder.finish()).toBe(expectedOutput(firstDays(2)))
+  it('adds up the numbers that its schema converts from CSV', async () => {
+    const recorder = new Recorder([], ...CSV_INPUT)
+    recorder.setInput(firstDays(2), csv(firstDays(2)))
+    await recorder.expectExact()
+  })
+
+  it('refuses to continue after it has stored half a CSV row, which its comments warn of', async () => {
+    const readings = [{ time: '2010-01-01T06:00:00Z', celsius: 22 }]
+    const recorder = new Recorder([], ...CSV_INPUT)
+    recorder.setInput(readings, '2010-01-01T06:00:00Z,2')
+    await recorder.finish()
+    recorder.setInput(readings, csv(readings))
+    await recorder.expectError('WAL_MISMATCH')
+    expect(readProjectFile('examples/6-recorder.ts')).toContain('Give a CSV parser only finished files.')
+  })
+
+  it("waits for the rest of a line with unterminated: 'drop'", async () => {
+    const recorder = new Recorder([], ["as: 'json'", "as: 'json', unterminated: 'drop'"])
+    recorder.setInput(firstDays(2), `${ndjson(firstDays(2))}{"time":"20`)
+    await recorder.expectExact()
+    recorder.setInput(firstDays(3))
+    await recorder.expectExact()
+  })
+
+  it.each([
+    ['a second subscriber', 'projection.subscribe()'],
+    ['two subscribers behind share()', 'projection.pipe(rx.share(), shared => rx.merge(shared, shared)).subscribe()'],
+  ])('counts and saves each reading once with %s', async (_, line) => {
+    const recorder = new Recorder(firstDays(2), [
+      'await Promise.race',
+      `const rx = await import('rxjs')\n${line}\nawait Promise.race`,
+    ])
+    await recorder.expectExact()
+    recorder.setEdits()
+    await recorder.expectExact()
   })
 
   it('goes on rotating after a record that it skips', async () => {
     const recorder = new Recorder(firstDays(3), ['{ producer:', '{ onInvalid() {}, producer:'])
-    writeFileSync(recorder.path('input'), `{"status":"up"}\n${ndjson(firstDays(3))}`)
+    recorder.setInput(firstDays(3), `{"status":"up"}\n${ndjson(firstDays(3))}`)
     await recorder.expectExact()
     expect(recorder.daysInsideASegment()).toEqual([])
   })
@@ -193,10 +255,17 @@ describe('a broken copy of the recorder', () => {
     expect(await recorder.finish()).not.toBe(expectedOutput(firstDays(3)))
   })
 
-  it('mixes days without the trigger', async () => {
-    const recorder = new Recorder(firstDays(3), ['trigger: newDay', ''])
+  it('mixes days if it rotates by count instead of by the trigger', async () => {
+    const recorder = new Recorder(firstDays(3), ['trigger: newDay', 'maxEntries: 30'])
     await recorder.expectExact()
     expect(recorder.daysInsideASegment()).not.toEqual([])
+    expect(recorder.segmentsWithTwoDays()).not.toEqual([])
+  })
+
+  it('joins converted numbers as text without upcast', async () => {
+    const recorder = new Recorder([], ...CSV_INPUT, ['schema.parse(stored)', 'stored'])
+    recorder.setInput([], '2010-01-01T06:00:00Z,20\n2010-01-01T18:00:00Z,22\n')
+    expect(await recorder.finish()).toContain('mean 1011.000')
   })
 
   it('takes more space with a larger maxBytes', async () => {
@@ -220,12 +289,18 @@ describe('the recorder, with changing input', () => {
     }
   })
 
+  it('counts a last line that has no newline', async () => {
+    const recorder = new Recorder([])
+    recorder.setInput(firstDays(2), ndjson(firstDays(2)).trimEnd())
+    await recorder.expectExact()
+  })
+
   it.each([
     ['half a line', '{"time":"20', 'Line 49'],
     ['a line without a time', '{"celsius":1}\n', 'Chunk 49'],
   ])('fails at %s, and continues once the file is corrected', async (_, line, message) => {
     const recorder = new Recorder([])
-    recorder.setInput(firstDays(2), line)
+    recorder.setInput(firstDays(2), ndjson(firstDays(2)) + line)
     await recorder.expectError(message)
     recorder.setInput(firstDays(3))
     await recorder.expectExact()
