@@ -5,6 +5,7 @@ import { projection } from './projection/application.js'
 import { Random } from './random.js'
 import { requests } from './requests/application.js'
 import { type Application, Run, type RunOptions, type Scenario } from './run.js'
+import { scan } from './scan/application.js'
 import { snapshots } from './snapshots/application.js'
 import { sweep } from './sweep/application.js'
 import { tails } from './tails/application.js'
@@ -17,6 +18,7 @@ const APPLICATIONS: Record<string, Application<object>> = {
   positions,
   projection,
   requests,
+  scan,
   sweep,
   tails,
 }

@@ -83,6 +83,16 @@ export const since = (...times: number[]) => clock.now - Math.max(...times)
 export const never = () => new Promise<never>(() => {})
 export const productTimers = () => queue.filter(timer => timer.isProduct && timer.callback !== undefined)
 
+function startInterval(callback: () => void, delayMs: number): { cancel(): void } {
+  const schedule = () => new Timer(Math.max(1, delayMs), tick, true)
+  let timer = schedule()
+  function tick(): void {
+    timer = schedule()
+    callback()
+  }
+  return { cancel: () => timer.cancel() }
+}
+
 /**
  * Replaces every source of time and randomness in Node.js that the product uses. It cannot be undone, and must run before
  * the product is imported, because the product captures these functions.
@@ -103,6 +113,8 @@ export function installVirtualTime(): void {
     setImmediate: () => new Promise<void>(resolve => schedule(0, resolve)),
     setTimeout: (delayMs: number) => new Promise<void>(resolve => schedule(delayMs, resolve)),
   })
+  // The timers of RxJS are global intervals.
+  Object.assign(globalThis, { setInterval: startInterval, clearInterval: cancel })
   performance.now = () => clock.now
   Date.now = () => WALL_CLOCK_START + Math.floor(clock.now) + clock.skewMs
 

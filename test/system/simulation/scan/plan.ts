@@ -1,0 +1,118 @@
+import type { WalOptions } from '../../../../src/index.js'
+import type { Random } from '../random.js'
+import { MINUTE } from '../time.js'
+
+export const KEYS = ['a', 'b', 'c', 'd'] as const
+const STYLES = ['plain', 'retry', 'retry later', 'query', 'repeated query'] as const
+/** Longer than any wait of the oracles. */
+export const RARE_SAVES_MS = 60 * MINUTE
+
+export type Key = (typeof KEYS)[number]
+export type Style = (typeof STYLES)[number]
+export type Exit = 'close' | 'crash' | 'kill'
+
+export interface ViewPlan {
+  name: string
+  saveIntervalMs: number
+  isOnFollower?: boolean | undefined
+  changesInPlace?: boolean | undefined
+  /** How long `evolve` computes for each entry. */
+  evolveMs?: number | undefined
+  /** How each new process subscribes. Default: it does not. */
+  atStart?: Style | undefined
+  /** Subscribes at each commit, before the view can have read it. */
+  queriesAtCommit?: boolean | undefined
+}
+
+export interface Appends {
+  batches: number
+  entries: number
+  /** The padding of each entry. */
+  bytes: number
+}
+
+export type Action =
+  | ({ do: 'append' } & Appends)
+  | { do: 'deleteKey'; key: Key }
+  | { do: 'subscribe'; view: string; style: Style }
+  | { do: 'unsubscribe' | 'failEvolve' | 'failSave'; view: string; count: number }
+  | { do: 'changeRevision' | 'damageSnapshot'; view: string }
+  | { do: 'truncateAfter'; batches: number }
+  | { do: 'fillDisk'; bytes: number; forMs: number }
+  | { do: 'restart'; exit: Exit }
+  | { do: 'rotate' | 'compact' | 'failLog' | 'heal' }
+
+export interface Plan {
+  sync?: WalOptions['sync']
+  /** Every view of a log with retention has a hold. */
+  retention?: WalOptions['retention']
+  diskLatencyMs?: number | undefined
+  views: ViewPlan[]
+  steps: (Action & { pauseMs?: number | undefined })[]
+}
+
+export const REQUIRED = [
+  ...['views', 'name', 'saveIntervalMs', 'intervalMs', 'maxBytes', 'maxSegments', 'deleteConsumed'],
+  ...['steps', 'do', 'view', 'style', 'batches', 'entries', 'bytes', 'key', 'count', 'forMs', 'exit'],
+]
+
+export function generate(random: Random): Plan {
+  const views = [generateView(random, 'first'), generateView(random, 'second')]
+  // A follower does not see that the log is full, so its view must save often.
+  if (random.chance(0.5)) views.push({ ...generateView(random, 'remote'), isOnFollower: true, saveIntervalMs: 20 })
+  const retention: Plan['retention'] = random.maybe(
+    0.7,
+    { maxBytes: 256 * 1024 },
+    { maxSegments: 2 },
+    { deleteConsumed: true },
+  )
+  // A batch may take half of maxBytes.
+  const maxLargeEntries = retention?.maxBytes ? 5 : 60
+  return {
+    sync: random.maybe(0.5, 'never', { intervalMs: 30 }),
+    retention,
+    diskLatencyMs: random.maybe(0.8, 0.05, 0.3, 2),
+    views,
+    steps: Array.from({ length: 60 }, () => ({
+      pauseMs: random.maybe(0.7, 0, 0.1, 1, 3, 10, 40, 200),
+      ...generateAction(random, random.pick(...views).name, maxLargeEntries),
+    })),
+  }
+}
+
+function generateView(random: Random, name: string): ViewPlan {
+  return {
+    name,
+    saveIntervalMs: random.pick(1, 50, RARE_SAVES_MS),
+    changesInPlace: random.maybe(0.6, true),
+    evolveMs: random.maybe(0.5, 0.02, 0.3),
+    atStart: random.maybe(0.7, ...STYLES),
+    queriesAtCommit: random.maybe(0.2, true),
+  }
+}
+
+function generateAction(random: Random, view: string, maxLargeEntries: number): Action {
+  const batches = random.pick(1, 1, 2, 5)
+  const weighted: [weight: number, action: Action][] = [
+    [8, { do: 'append', batches, entries: 1, bytes: random.pick(0, 3000, 20_000) }],
+    [8, { do: 'append', batches, entries: 2 + random.below(20), bytes: random.pick(0, 4000) }],
+    // The view must yield inside the first of these, and reads the second in several chunks.
+    [4, { do: 'append', batches: random.pick(1, 2), entries: 300 + random.below(500), bytes: 0 }],
+    [1, { do: 'append', batches: 1, entries: maxLargeEntries, bytes: 20_000 }],
+    [2, { do: 'deleteKey', key: random.pick(...KEYS) }],
+    [2, { do: 'rotate' }],
+    [1, { do: 'compact' }],
+    [2, { do: 'truncateAfter', batches: random.below(4) }],
+    [14, { do: 'subscribe', view, style: random.pick('query', ...STYLES) }],
+    [4, { do: 'unsubscribe', view, count: random.pick(1, 99) }],
+    [2, { do: 'failEvolve', view, count: 1 + random.below(random.pick(20, 500)) }],
+    [2, { do: 'failSave', view, count: 1 + random.below(25) }],
+    [1, { do: 'fillDisk', bytes: random.below(3) * 4096, forMs: random.pick(20, 500) }],
+    [1, { do: 'failLog' }],
+    [1, { do: 'changeRevision', view }],
+    [1, { do: 'damageSnapshot', view }],
+    [4, { do: 'restart', exit: random.pick('close', 'crash', 'crash', 'kill') }],
+    [3, { do: 'heal' }],
+  ]
+  return random.pick(...weighted.flatMap(([weight, action]) => Array<Action>(weight).fill(action)))
+}
