@@ -103,6 +103,8 @@ export class Upload {
       attempt.mayLackAnswers =
         UNCERTAIN.includes(outcome) ||
         (outcome === 'WAL_CLOSED' && startedAt <= cluster.pausedUntil) ||
+        // A conflict can overtake the answers to earlier chunks, which wait for the watermark. The owner can die in between.
+        (outcome === CONFLICT && cluster.wasTroubled(startedAt)) ||
         (outcome === 'AbortError' && cluster.wasTroubled(startedAt))
       this.#run.trace('upload', attempt)
       if (outcome === 'ok' || (outcome === CONFLICT && conflictAt !== undefined)) return
