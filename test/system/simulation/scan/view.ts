@@ -73,8 +73,8 @@ export class View {
   readonly #states: Observable<State>
   readonly #subscriptions: Subscription[] = []
   readonly #lastAtOpen: Item
-  /** The latest state whose save has resolved. */
-  #saved: Item | undefined
+  /** The states whose save has resolved. A truncation can return the view to an earlier one. */
+  readonly #saved = new Set<Item>()
   #entriesInTurn = 0
 
   constructor(plan: ViewPlan, context: Context) {
@@ -102,7 +102,7 @@ export class View {
   /** An older snapshot could have the data of a deleted key. */
   isSavedOnlyAt(item: Item): boolean {
     const names = snapshotNames(this.#context.fileSystem, this.plan.name)
-    return this.#saved === item && names.every(name => parseSnapshotIndex(name)! >= item.index)
+    return this.#saved.has(item) && names.every(name => parseSnapshotIndex(name)! >= item.index)
   }
 
   subscribe(style: Style): Subscription {
@@ -172,7 +172,7 @@ export class View {
       const item = this.#checkState('saved', state)
       const info = await save(log, at, state)
       if (info.index !== item.index) this.#alarm('saved-at-wrong-index', `${info.index} instead of ${item.index}`)
-      this.#saved = item
+      this.#saved.add(item)
       return info
     }
   }
