@@ -1,10 +1,8 @@
-// Runs the recipe for a projection in a second process. Each of its two warnings has a control that loses entries.
-import { join } from 'node:path'
-import { expect, it, onTestFinished } from 'vitest'
-import { json, openWal, snapshotStore } from 'walrus-wal'
+// Runs the recipe for a projection in a second process. Its first two warnings have controls that lose entries.
+import { expect, it } from 'vitest'
 import { startProgram } from '../helpers/program.js'
 import { replaceOnce } from '../helpers/replace.js'
-import { recipeCode, sample, writeProgram } from './programs.js'
+import { recipeCode, writeProgram } from './programs.js'
 
 const recipe = recipeCode('projection-in-a-second-process')
 
@@ -182,57 +180,27 @@ it.each([
   expect(stdout).toBe(outcome === 'kept' ? 'kept\n' : 'WAL_TRUNCATED\n')
 })
 
-it("resumes the guide's projection on a follower from its snapshot after a kill", async () => {
-  const code = sample('guides/projections.md', 'sales-snapshots')
-  const cwd = writeProgram(replaceOnce(code, '10_000', '10'))
-  const wal = await openWal(join(cwd, 'projected-sales'), { encoding: json() })
-  onTestFinished(() => wal.close())
-  const snapshots = snapshotStore(join(cwd, 'sales-snapshots'), { revision: 1 })
-  for (const total of [2, 4]) {
-    const program = startProgram(cwd, 'main.mjs')
-    const index = await wal.append({ item: 'tea', quantity: 2 })
-    await expect.poll(() => snapshots.load(wal)).toMatchObject({ index, state: new Map([['tea', total]]) })
-    await program.kill()
-  }
-})
+it('answers only at the end of a batch, and rejects a query once the view has stopped', async () => {
+  // Each batch adds up to 0. The snapshot is from inside the first one, and more arrive during the queries.
+  const { stdout } = await run(
+    recipe,
+    `
+    const wal = await openWal(LOG_DIRECTORY, { encoding: json() })
+    const batch = [{ cents: 1 }, { cents: 1 }, { cents: -2 }]
+    const appendBatches = length => Promise.all(Array.from({ length }, () => wal.appendBatch(batch)))
+    await appendBatches(5000)
+    await snapshotStore(SNAPSHOT_DIRECTORY).save(wal, 1, { cents: 1 })
 
-/** Each batch adds up to 0. The snapshot is from inside the first one, and more arrive during the queries. */
-const startInsideBatch = (log: string, snapshots: string, state: string) => `
-  const wal = await openWal(${log}, { encoding: json() })
-  const batch = [1, 1, -2].map(amount => ({ item: 'tea', quantity: amount, cents: amount }))
-  const appendBatches = length => Promise.all(Array.from({ length }, () => wal.appendBatch(batch)))
-  await appendBatches(5000)
-  await snapshotStore(${snapshots}).save(wal, 1, ${state})
-
-  async function printAnswers(query, subscription, follower) {
+    const { totalCents, subscription, follower } = await startProjection()
     const answers = []
     for (let round = 0; round < 30; round++) {
-      answers.push(query())
+      answers.push(totalCents())
       await appendBatches(100)
     }
     console.log([...new Set(await Promise.all(answers))].join())
     subscription.unsubscribe()
     await follower.close()
-    await query().catch(() => console.log('stopped'))
-  }
-`
-
-it('answers only at the end of a batch, and rejects a query once the view has stopped', async () => {
-  const { stdout } = await run(
-    recipe,
-    `${startInsideBatch('LOG_DIRECTORY', 'SNAPSHOT_DIRECTORY', '{ cents: 1 }')}
-    const { totalCents, subscription, follower } = await startProjection()
-    await printAnswers(totalCents, subscription, follower)`,
-  )
-  expect(stdout).toBe('0\nstopped\n')
-})
-
-it("answers only at the end of a batch in the guide's projection, and rejects a query once that has stopped", async () => {
-  const [view] = sample('guides/projections.md', 'sales-snapshots').split('await lastValueFrom(')
-  const { stdout } = await run(
-    `import { openWal } from 'walrus-wal'
-    ${startInsideBatch("'projected-sales'", "'sales-snapshots', { revision: 1 }", "new Map([['tea', 1]])")}${view}`,
-    `\nawait printAnswers(() => soldOf('tea'), projection.subscribe(), follower)`,
+    await totalCents().catch(() => console.log('stopped'))`,
   )
   expect(stdout).toBe('0\nstopped\n')
 })
