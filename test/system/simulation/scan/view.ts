@@ -26,6 +26,8 @@ import {
 } from '../../../../src/index.js'
 import { scanLog } from '../../../../src/rxjs.js'
 import { TIME_SLICE_MS } from '../../../../src/util/timers.js'
+import { fakeLogger } from '../../../helpers/fake-logger.js'
+import { allows } from '../exceptions.js'
 import { type Run, withoutValues } from '../run.js'
 import { after, clock } from '../time.js'
 import { addToHashes, type History, type Item, type Payload, type State } from './history.js'
@@ -75,6 +77,7 @@ export class View {
   readonly #lastAtOpen: Item
   /** The states whose save has resolved. A truncation can return the view to an earlier one. */
   readonly #saved = new Set<Item>()
+  readonly #logging = fakeLogger()
   #entriesInTurn = 0
 
   constructor(plan: ViewPlan, context: Context) {
@@ -82,7 +85,7 @@ export class View {
     this.plan = plan
     this.#context = context
     this.#lastAtOpen = history.at(log.committedIndex)!
-    this.snapshots = snapshotStore<State>(`/${plan.name}`, { fileSystem, revision })
+    this.snapshots = snapshotStore<State>(`/${plan.name}`, { fileSystem, revision, logger: this.#logging.logger })
     this.#watchSaves()
     if (hold) this.#watchSeeks(hold)
     const states = scanLog(log, {
@@ -102,7 +105,8 @@ export class View {
   /** An older snapshot could have the data of a deleted key. */
   isSavedOnlyAt(item: Item): boolean {
     const names = snapshotNames(this.#context.fileSystem, this.plan.name)
-    return this.#saved.has(item) && names.every(name => parseSnapshotIndex(name)! >= item.index)
+    const older = names.filter(name => parseSnapshotIndex(name)! < item.index)
+    return this.#saved.has(item) && older.every(name => allows('unreadableSnapshot', this.#wasUnreadable(name)))
   }
 
   subscribe(style: Style): Subscription {
@@ -190,6 +194,10 @@ export class View {
   #isDurable(index: number): boolean {
     const withoutUnsynced = this.#context.fileSystem.crashImage({ seed: 0 })
     return snapshotNames(withoutUnsynced, this.plan.name).some(name => parseSnapshotIndex(name) === index)
+  }
+
+  #wasUnreadable(name: string): boolean {
+    return this.#logging.lines.some(({ path, reason }) => `${path}`.endsWith(name) && `${reason}`.includes('EIO'))
   }
 
   #isInLog(item: Item): boolean {
