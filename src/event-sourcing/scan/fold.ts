@@ -1,14 +1,16 @@
 import type { LogCursor, ReadableLog } from '../../core/backend.js'
 import { refusedResult, refusePromise } from '../../core/callbacks.js'
 import { internalsOf } from '../../core/internals.js'
-import { sizes } from '../../core/tuning.js'
 import type { Entry } from '../../core/types/entries.js'
 import type { WalBase } from '../../core/types/log.js'
 import { onAbort } from '../../util/abort.js'
+import { systemClock } from '../../util/clock.js'
 import { keepAliveUntil } from '../../util/keep-alive.js'
-import { nextTurn } from '../../util/timers.js'
 import { TurnBudget } from '../../util/turn-budget.js'
 import type { ScanLogOptions } from './options.js'
+
+/** How long `evolve` may block the event loop. With a number of entries instead, even a cheap view would fall behind an import. */
+const TURN_BUDGET_MS = 20
 
 /** A state, and the index of the last entry that it includes. */
 export interface StateAt<State> {
@@ -22,8 +24,7 @@ export class Fold<T, State> {
   readonly #evolve: ScanLogOptions<T, State>['evolve']
   readonly #signal: AbortSignal
   readonly #cursor: LogCursor<T>
-  readonly #budget = new TurnBudget()
-  #calls = 0
+  readonly #budget = new TurnBudget(systemClock, TURN_BUDGET_MS)
   #state: State
   #appliedIndex: number
   /** The end of the last chunk. It can be beyond that chunk's last entry, because reads leave out erased and lost ones. */
@@ -84,17 +85,11 @@ export class Fold<T, State> {
       this.#state = refusePromise('evolve', evolve(this.#state, entry.data, entry))
       if (this.#state === undefined) throw noStateError(entry.index)
       count++
-      const pause = this.#pause()
+      const pause = this.#budget.pauseAfter(1)
       if (pause) await pause
     }
     this.#unapplied = this.#unapplied.slice(count)
     this.#appliedIndex = Math.min(this.#readIndex, goal)
-  }
-
-  /** Yields to the event loop when observe() would. */
-  #pause(): Promise<void> | undefined {
-    if (++this.#calls % sizes.emitsPerTurn === 0) return nextTurn()
-    return this.#cursor.keepsUp ? undefined : this.#budget.pauseAfter(1)
   }
 }
 

@@ -7,7 +7,7 @@ import type { SnapshotStore } from '../snapshots/store.js'
 
 /** Options for `scanLog()`. */
 export interface ScanLogOptions<T, State> {
-  /** Returns the state before the first entry. It is called only if there is no usable snapshot. */
+  /** Returns the state before the first entry, which may be null but not undefined. It is called only if there is no usable snapshot. */
   initial: () => State
   /**
    * Returns the state after an entry, and may change `state` in place. It must be synchronous, and keep nothing outside
@@ -31,7 +31,7 @@ export interface ScanLogOptions<T, State> {
 export function checkScanArguments<T, State>(wal: WalBase<T>, options: ScanLogOptions<T, State>): void {
   checkArgument('scanLog()', 'wal', wal, {
     ...localLogRule,
-    must: 'be a writer or a follower from this version of walrus-wal. With shareWal(), pass the log that onOwner receives',
+    must: 'be a writer or a follower from this version of walrus-wal. For a shared log, see walrus-wal/docs/guides/projections.md#a-view-of-a-shared-log',
   })
   checkOptions('scanLog()', options, {
     initial: { ...rules.function, required: true },

@@ -1,6 +1,7 @@
+import { type Subscription, timer } from 'rxjs'
 import { isClosing } from '../../core/status.js'
 import type { WalBase } from '../../core/types/log.js'
-import { systemClock } from '../../util/clock.js'
+import { LONGEST_TIMEOUT_MS } from '../../util/clock.js'
 import type { StateAt } from './fold.js'
 import type { ScanLogOptions } from './options.js'
 import type { ViewStorage } from './storage.js'
@@ -17,7 +18,7 @@ export class SaveSchedule<T, State> {
   readonly #onError: (error: unknown) => void
   #latest: StateAt<State> | undefined
   #phase: 'stopped' | 'waiting' | 'due' = 'stopped'
-  #cancelTimer: (() => void) | undefined
+  #interval: Subscription | undefined
 
   constructor(
     wal: WalBase<T>,
@@ -44,7 +45,7 @@ export class SaveSchedule<T, State> {
 
   stop(): void {
     this.#phase = 'stopped'
-    this.#cancelTimer?.()
+    this.#interval?.unsubscribe()
     this.#wal.off('pause', this.#saveIfNeeded)
   }
 
@@ -55,8 +56,8 @@ export class SaveSchedule<T, State> {
       this.#saveIfNeeded()
     }
     this.#phase = 'waiting'
-    this.#cancelTimer?.()
-    this.#cancelTimer = systemClock.setTimer(onElapsed, saveIntervalMs, { keepAlive: true })
+    this.#interval?.unsubscribe()
+    this.#interval = timer(Math.min(saveIntervalMs, LONGEST_TIMEOUT_MS)).subscribe(onElapsed)
   }
 
   readonly #saveIfNeeded = (): void => {

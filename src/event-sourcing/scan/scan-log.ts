@@ -24,7 +24,7 @@ import { ViewStorage } from './storage.js'
  * nothing. `retry()` then loads the snapshot again.
  *
  * @throws `WAL_INVALID_OPTION`, also if retention would not wait for `hold`, or if an earlier call on this log was given
- * the same snapshots or hold. A TypeError for a shared log: pass the log that `onOwner` receives instead.
+ * the same snapshots or hold. A TypeError for a shared log.
  */
 export function scanLog<T, State>(wal: WalBase<T>, options: ScanLogOptions<T, State>): Observable<State> {
   checkScanArguments(wal, options)

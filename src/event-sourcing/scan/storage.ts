@@ -1,4 +1,4 @@
-import { refusePromise } from '../../core/callbacks.js'
+import { refusedResult, refusePromise } from '../../core/callbacks.js'
 import { WalError } from '../../core/errors.js'
 import { internalsOf } from '../../core/internals.js'
 import { isClosing } from '../../core/status.js'
@@ -20,7 +20,7 @@ import type { ScanLogOptions } from './options.js'
 export class ViewStorage<T, State> {
   readonly #wal: WalBase<T>
   readonly #options: ScanLogOptions<T, State>
-  /** The last save that has completed every step, and the index of the oldest snapshot that it has kept. */
+  /** The last save, if it has completed every step, and the index of the oldest snapshot that it has kept. */
   #saved: { index: number; path: string; oldestIndex: number } | undefined
 
   constructor(wal: WalBase<T>, options: ScanLogOptions<T, State>) {
@@ -29,6 +29,7 @@ export class ViewStorage<T, State> {
   }
 
   async load(): Promise<Snapshot<State>> {
+    this.#refuseRunningHold()
     const snapshot = (await this.#options.snapshots.load(this.#wal)) ?? (await this.#create())
     if (snapshot.path !== this.#saved?.path) this.#saved = undefined
 
@@ -42,9 +43,12 @@ export class ViewStorage<T, State> {
   async #create(): Promise<Snapshot<State>> {
     const wal = this.#wal
     const { snapshots, initial } = this.#options
+    const state = refusePromise('initial', initial())
+    if (state === undefined) throw refusedResult('initial() returned no state. For an empty object, write () => ({})')
+
     // If the log has lost its first entries, save() refuses index 0, and explains the remedies.
     const index = internalsOf(wal)!.history.hasFirstEntry ? wal.firstIndex - 1 : 0
-    const { path } = await snapshots.save(wal, index, refusePromise('initial', initial()))
+    const { path } = await snapshots.save(wal, index, state)
     const snapshot = await snapshots.load(wal)
     if (snapshot !== undefined) return snapshot
     const message = `${path} was saved, but cannot be loaded. Check the disk, and that nothing else uses its directory.`
@@ -65,6 +69,7 @@ export class ViewStorage<T, State> {
   async save({ state, index }: StateAt<State>): Promise<void> {
     const wal = this.#wal
     const { snapshots } = this.#options
+    this.#saved = undefined
     try {
       if (isClosing(wal)) return
       const { position, path } = await snapshots.save(wal, index, state)
@@ -80,11 +85,15 @@ export class ViewStorage<T, State> {
 
   async #moveHold(position: string): Promise<void> {
     const { hold } = this.#options
-    if (this.#holdInfos().some(({ active }) => active)) {
-      const message = `scanLog() cannot move the hold '${hold!.name}', because its reader would skip entries. Give the view a consumer of its own.`
-      throw new WalError('WAL_CONSUMER_ACTIVE', message)
-    }
+    this.#refuseRunningHold()
     await hold?.seek({ position })
+  }
+
+  #refuseRunningHold(): void {
+    const running = this.#holdInfos().find(({ active }) => active)
+    if (running === undefined) return
+    const message = `scanLog() cannot move the hold '${running.name}', because its reader would skip entries. Give the view a consumer of its own.`
+    throw new WalError('WAL_CONSUMER_ACTIVE', message)
   }
 
   #holdInfos() {

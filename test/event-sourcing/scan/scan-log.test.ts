@@ -6,6 +6,7 @@ import { shareWal } from '../../../src/extensions/shared/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { json, openWal, snapshotStore } from '../../../src/index.js'
 import { type ScanLogOptions, scanLog } from '../../../src/rxjs.js'
+import { systemClock } from '../../../src/util/clock.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
@@ -30,6 +31,16 @@ async function setUp(logOptions = {}) {
   const scan = (options: Partial<ScanLogOptions<Sale, Total>> = {}) =>
     scanLog(wal, { snapshots, initial: () => empty, evolve: add, saveIntervalMs: 3_600_000, ...options })
   return { wal, snapshots, scan, fileSystem }
+}
+
+/** Returns the function that advances the monotonic clock. */
+function stopClock(): (ms: number) => void {
+  let now = systemClock.monotonic()
+  const monotonic = vi.spyOn(systemClock, 'monotonic').mockImplementation(() => now)
+  onTestFinished(() => monotonic.mockRestore())
+  return ms => {
+    now += ms
+  }
 }
 
 test('shows no subscriber a part of a batch that is larger than a chunk', async () => {
@@ -195,11 +206,13 @@ test('yields inside a chunk, and shows no save or new subscriber a part of its b
     return save(log, at, total)
   })
   const subscribe = () => view.subscribe(total => seen.add(total.cents))
+  const passTime = stopClock()
   let centsInNextTurn = 0
   const view = scan({
     hold: wal.consumer('total'),
     saveIntervalMs: 1,
     evolve(total, sale, { index }): Total {
+      passTime(1)
       if (index === 1) setImmediate(() => (centsInNextTurn = total.cents))
       if (index % 100 === 1) setImmediate(subscribe)
       return add(total, sale)
@@ -211,6 +224,19 @@ test('yields inside a chunk, and shows no save or new subscriber a part of its b
   await wal.waitForProcessed('total', 1000)
   expect(centsInNextTurn).toBeLessThan(1000)
   expect([...seen]).toEqual([0, 1000])
+})
+
+test('does not yield inside a chunk while evolve() takes no time', async () => {
+  const { wal, scan } = await setUp()
+  await wal.appendBatch(Array(1000).fill({ cents: 1 }))
+  stopClock()
+  const centsInNextTurn = deferred<number>()
+  const evolve = (total: Total, sale: Sale) => {
+    if (total.cents === 0) setImmediate(() => centsInNextTurn.resolve(total.cents))
+    return add(total, sale)
+  }
+  await centsOf(scan({ evolve }))
+  expect(await centsInNextTurn.promise).toBe(1000)
 })
 
 test('leaves a state unchanged until the code that has awaited it resumes', async () => {
@@ -315,15 +341,27 @@ test('lets retry() end when the log closes before the first state', async () => 
   expect(error).toHaveBeenCalledOnce()
 })
 
-test('refuses an async initial()', async () => {
-  const { scan } = await setUp()
-  const initial = async () => ({ cents: 0 })
-  await expect(centsOf(scan({ initial: initial as never }))).rejects.toThrow('initial() must be synchronous')
+test.each([
+  ['initial() must be synchronous', async () => ({ cents: 0 })],
+  ['initial() returned no state', () => {}],
+])('fails with "%s", and saves nothing', async (message, initial) => {
+  const { wal, snapshots, scan } = await setUp()
+  await expect(centsOf(scan({ initial: initial as never }))).rejects.toThrow(message)
+  expect(await snapshots.load(wal)).toBeUndefined()
+})
+
+test('refuses a running hold even if it has nothing to save', async () => {
+  const { wal, scan } = await setUp()
+  const hold = wal.consumer('total')
+  const view = scan({ hold })
+  await centsOf(view)
+  void hold.run(() => {})
+  await expect(centsOf(view)).rejects.toMatchObject({ code: 'WAL_CONSUMER_ACTIVE' })
 })
 
 test.runIf(CAN_SHARE)('refuses a shared log', async () => {
   const directory = tempDirectory('scan')
   await using shared = await shareWal(`${directory}/log`, { encoding: json<Sale>() })
   const options = { initial: () => ({ cents: 0 }), evolve: add, snapshots: snapshotStore<Total>(`${directory}/view`) }
-  expect(() => scanLog(shared as never, options)).toThrow('pass the log that onOwner receives')
+  expect(() => scanLog(shared as never, options)).toThrow('#a-view-of-a-shared-log')
 })

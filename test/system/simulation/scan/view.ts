@@ -12,7 +12,6 @@ import {
 } from 'rxjs'
 import { parsePosition } from '../../../../src/core/position.js'
 import { isClosing } from '../../../../src/core/status.js'
-import { sizes } from '../../../../src/core/tuning.js'
 import type { SimulatedFileSystem } from '../../../../src/extensions/testing/index.js'
 import { parseSnapshotIndex } from '../../../../src/file-log/snapshot-file.js'
 import {
@@ -141,8 +140,7 @@ export class View {
     const { evolveMs = 0 } = this.plan
     if (this.#entriesInTurn++ === 0) after(0, () => (this.#entriesInTurn = 0))
     clock.now += evolveMs
-    const isBlocking =
-      this.#entriesInTurn > 2 * sizes.emitsPerTurn && this.#entriesInTurn * evolveMs > 2 * TIME_SLICE_MS
+    const isBlocking = this.#entriesInTurn * evolveMs > 2 * TIME_SLICE_MS
     if (isBlocking) this.#alarm('blocks-event-loop', `${this.#entriesInTurn} entries in one turn`)
   }
 
