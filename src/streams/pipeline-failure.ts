@@ -55,9 +55,8 @@ export function failPipelineAtOnce(stream: Writable, error: NodeJS.ErrnoExceptio
     emitErrorOnce(stream, namedError('Error', error.code, message, { cause: error }))
   } catch (unhandled) {
     // The listener of pipe() throws if it is the only one. destroy() would swallow that, and skip the stream's cleanup.
-    builtin('process').nextTick(() => {
-      throw unhandled
-    })
+    // So the error comes again at the usual time, by which the caller may have added a listener.
+    builtin('process').nextTick(() => stream.emit('error', unhandled))
   }
 }
 
