@@ -3,7 +3,6 @@ import { once } from 'node:events'
 import { cpSync } from 'node:fs'
 import { type AddressInfo, createServer, type Socket } from 'node:net'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { json, openWal } from 'walrus-wal'
 import { startProgram } from '../helpers/program.js'
@@ -16,9 +15,11 @@ const LINE = '{"time":"2010-01-01T06:00:00Z","celsius":3.5}\n'
 /** Prints how many whole lines each socket has read. The second connection is ended by SIGTERM, while the log is full. */
 const PROBE = `
   socket.on('close', () => console.log(Math.floor(socket.bytesRead / ${LINE.length}) + ' lines'))
-  if (wal.lastIndex > 0) wal.once('pause', () => process.emit('SIGTERM'))
+  if (wal.lastIndex === 0) wal.once('commit', () => console.log('storing'))
+  else wal.once('pause', () => process.emit('SIGTERM'))
 `
 
+const until = (condition: () => unknown) => vi.waitUntil(condition, { timeout: 60_000, interval: 2 })
 const forNode20 = (code: string) => `${replaceOnce(code, 'await using wal', 'const wal')}await wal.close()`
 
 /** Returns the port. */
@@ -34,7 +35,7 @@ async function countLostLines(code: string): Promise<number> {
   const port = await serveFeed(async socket => {
     const isFirst = ++connections === 1
     socket.write(LINE.repeat(isFirst ? 5000 : 100_000))
-    if (isFirst) await sleep(100).then(() => socket.resetAndDestroy())
+    if (isFirst) await until(() => program.stdout.includes('storing')).then(() => socket.resetAndDestroy())
   })
 
   const slow = replaceOnce(forNode20(code), 'SAVE_INTERVAL_MS = 100', 'SAVE_INTERVAL_MS = 1000')
@@ -72,7 +73,6 @@ it('has a view that equals the stored lines after kills', async () => {
   const invalidLines = 'sius":1}\n{"status":"up"}\n'
   const sockets: Socket[] = []
   const port = await serveFeed(socket => sockets.push(socket))
-  const until = (condition: () => unknown) => vi.waitUntil(condition, { timeout: 60_000, interval: 2 })
 
   const printRotations = "wal.on('rotate', () => console.error('rotated'))\nawait Promise.race("
   const cwd = writeProgram(replaceOnce(forNode20(recipeCode('live-recorder')), 'await Promise.race(', printRotations))

@@ -180,7 +180,7 @@ it.each([
   expect(stdout).toBe(outcome === 'kept' ? 'kept\n' : 'WAL_TRUNCATED\n')
 })
 
-it('answers only at the end of a batch, and rejects a query once the view has stopped', async () => {
+it('answers only at the end of a batch, and rejects a query once the follower has closed', async () => {
   // Each batch adds up to 0. The snapshot is from inside the first one, and more arrive during the queries.
   const { stdout } = await run(
     recipe,
