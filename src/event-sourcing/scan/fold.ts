@@ -9,8 +9,8 @@ import { keepAliveUntil } from '../../util/keep-alive.js'
 import { TurnBudget } from '../../util/turn-budget.js'
 import type { ScanLogOptions } from './options.js'
 
-/** How long `evolve` may block the event loop. With a number of entries instead, even a cheap view would fall behind an import. */
-const TURN_BUDGET_MS = 20
+/** How long the fold runs before it yields. With a number of entries instead, even a cheap view would fall behind an import. */
+const TURN_BUDGET_MS = 10
 
 /** A state, and the index of the last entry that it includes. */
 export interface StateAt<State> {
@@ -85,7 +85,7 @@ export class Fold<T, State> {
       this.#state = refusePromise('evolve', evolve(this.#state, entry.data, entry))
       if (this.#state === undefined) throw noStateError(entry.index)
       count++
-      const pause = this.#budget.pauseAfter(1)
+      const pause = this.#budget.pause()
       if (pause) await pause
     }
     this.#unapplied = this.#unapplied.slice(count)

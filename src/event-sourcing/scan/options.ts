@@ -43,10 +43,16 @@ export function checkScanArguments<T, State>(wal: WalBase<T>, options: ScanLogOp
   })
 
   const { log, consumers } = internalsOf(wal)!
-  const isHeld = options.hold !== undefined && consumers.alwaysHolds(options.hold.name)
-  if (hasRetention(log) && !isHeld) {
+  const { hold } = options
+  if (!hasRetention(log)) return
+  if (hold === undefined) {
     throw invalidOption(
-      "scanLog() needs 'hold' on a log with 'retention', which would delete entries that no snapshot has. Pass a wal.consumer() that nothing else uses. retention.holdForConsumers must list its name, retention.whenFull must be 'pause', and the log must be stored in files",
+      "scanLog() needs 'hold' on a log with 'retention', which would delete entries that no snapshot has. Pass a wal.consumer() that nothing else uses. retention.holdForConsumers must list its name",
+    )
+  }
+  if (!consumers.alwaysHolds(hold.name)) {
+    throw invalidOption(
+      `scanLog() needs 'hold' to keep its entries, but retention may not wait for '${hold.name}'. retention.holdForConsumers must list its name, retention.whenFull must be 'pause', and the log must be stored in files`,
     )
   }
 }

@@ -1,3 +1,4 @@
+import { rmSync } from 'node:fs'
 import { pipeline } from 'node:stream/promises'
 import { firstValueFrom, lastValueFrom, map, type Observable, retry, tap } from 'rxjs'
 import { expect, onTestFinished, test, vi } from 'vitest'
@@ -99,7 +100,7 @@ test.each([{ holdForConsumers: false }, { holdForConsumers: ['other'] }, { whenF
   'refuses a hold with %o',
   async change => {
     const { wal, scan } = await setUp({ retention: { ...BOUNDED.retention, ...change } })
-    expect(() => scan({ hold: wal.consumer('total') })).toThrow('must list its name')
+    expect(() => scan({ hold: wal.consumer('total') })).toThrow(/wait for 'total'.*must list its name/)
   },
 )
 
@@ -139,6 +140,7 @@ test('waits for the save of an earlier subscription, and fails if the log closes
   first.unsubscribe()
   const second = lastValueFrom(view).catch(error => error.code)
   await turns(50)
+  expect(seek).toHaveBeenCalledOnce()
   await wal.close()
   gate.reject(new Error('closed'))
   expect(await second).toBe('WAL_CLOSED')
@@ -222,7 +224,7 @@ test('yields inside a chunk, and shows no save or new subscriber a part of its b
   await centsOf(view)
   await wal.appendBatch(Array(1000).fill({ cents: 1 }))
   await wal.waitForProcessed('total', 1000)
-  expect(centsInNextTurn).toBeLessThan(1000)
+  expect(centsInNextTurn).toBeLessThan(16)
   expect([...seen]).toEqual([0, 1000])
 })
 
@@ -361,6 +363,7 @@ test('refuses a running hold even if it has nothing to save', async () => {
 
 test.runIf(CAN_SHARE)('refuses a shared log', async () => {
   const directory = tempDirectory('scan')
+  onTestFinished(() => rmSync(directory, { recursive: true }))
   await using shared = await shareWal(`${directory}/log`, { encoding: json<Sale>() })
   const options = { initial: () => ({ cents: 0 }), evolve: add, snapshots: snapshotStore<Total>(`${directory}/view`) }
   expect(() => scanLog(shared as never, options)).toThrow('#a-view-of-a-shared-log')
