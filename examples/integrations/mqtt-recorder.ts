@@ -163,7 +163,8 @@ function addReading(totals: Totals, reading: Reading): Totals {
 const projection = scanLog(wal, {
   initial: () => new Map(),
   evolve: addReading,
-  snapshots: snapshotStore<Totals>(`${directory}/snapshots`),
+  // Raise the revision when you change Totals or addReading(), or the new code continues from the old totals.
+  snapshots: snapshotStore<Totals>(`${directory}/snapshots`, { revision: 1 }),
   hold: wal.consumer('daily'), // The log keeps every entry after the last snapshot. If those fill it, the feed waits.
 })
 
@@ -204,6 +205,7 @@ server.close().closeAllConnections()
 // - Publish with QoS 1. The broker queues nothing for us before our first subscription.
 // - By default, Mosquitto queues 1,000 messages while we are away or behind, drops further ones, and loses all at a restart.
 //   Raise `max_queued_messages`, and set `persistence true`. A crash of the broker still loses those since its last save.
+//   It also repeats the queue of that save, so the log's keys must outlast `autosave_interval` (30 minutes by default).
 // - Each message waits for an fsync of its own. We measured 130 to 460 messages a second on a busy machine with two cores.
 // - Give each recorder its own CLIENT_ID, also in a trial. Otherwise, one takes the messages of the other.
 // - Run it under a supervisor that restarts it. It exits if the disk is too full for a snapshot.
