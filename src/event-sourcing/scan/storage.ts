@@ -65,7 +65,7 @@ export class ViewStorage<T, State> {
     return this.#saved?.oldestIndex === index
   }
 
-  /** Encodes the state synchronously. Once the log closes, it gives up, which leaves what a crash would. */
+  /** Encodes the state synchronously. close() can make a step fail, which is no error: it leaves what a crash would. */
   async save({ state, index }: StateAt<State>): Promise<void> {
     const wal = this.#wal
     const { snapshots } = this.#options
@@ -73,8 +73,6 @@ export class ViewStorage<T, State> {
     try {
       if (isClosing(wal)) return
       const { position, path } = await snapshots.save(wal, index, state)
-      // The log's next writer may use the directory by now, and prune() would delete its temporary file.
-      if (isClosing(wal)) return
       const { retainFrom } = await snapshots.prune(wal)
       await this.#moveHold(position)
       this.#saved = { index, path, oldestIndex: retainFrom - 1 }

@@ -368,3 +368,13 @@ test.runIf(CAN_SHARE)('refuses a shared log', async () => {
   const options = { initial: () => ({ cents: 0 }), evolve: add, snapshots: snapshotStore<Total>(`${directory}/view`) }
   expect(() => scanLog(shared as never, options)).toThrow('#a-view-of-a-shared-log')
 })
+
+test('prunes after a save that close() has overtaken, so that short runs leave only two snapshots', async () => {
+  const { wal, snapshots, scan, fileSystem } = await setUp()
+  await wal.appendBatch(sales(3))
+  for (const cents of [1, 2]) await snapshots.save(wal, cents, { cents })
+  const save = snapshots.save.bind(snapshots)
+  vi.spyOn(snapshots, 'save').mockImplementation((log, at, total) => save(log, at, total).finally(() => wal.close()))
+  await lastValueFrom(scan())
+  expect(fileSystem.listSync('/snapshots')).toHaveLength(2)
+})
