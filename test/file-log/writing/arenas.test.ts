@@ -9,6 +9,11 @@ import { ManualClock } from '../../helpers/manual-clock.js'
 import { openLog } from '../../helpers/open-log.js'
 import { until } from '../../helpers/waiting.js'
 
+// Load a new pool. An earlier file in this worker may have left logs open, which keep their arenas.
+vi.hoisted(() => vi.resetModules())
+
+const ALL_ARENAS = wasmCodec!.arenas.length
+
 /** Counts the free WebAssembly arenas. All logs in a thread share them. */
 function freeArenas(): number {
   const acquired = [acquireArena(sizes.arenaBytes)]
@@ -26,7 +31,7 @@ function appendMany(wal: Wal<string>): Promise<unknown> {
 describe('with an empty pool of arenas', () => {
   /** Takes every pooled arena until the test ends. */
   function emptyPool(): void {
-    const taken = Array.from({ length: (wasmCodec?.arenas.length ?? 0) * 2 + 2 }, () => acquireArena(sizes.arenaBytes))
+    const taken = Array.from({ length: ALL_ARENAS * 2 + 2 }, () => acquireArena(sizes.arenaBytes))
     onTestFinished(() => taken.forEach(releaseArena))
   }
 
@@ -57,18 +62,16 @@ describe('a commit arena', () => {
     ['whose writes fail', { kind: 'write' }],
     ['whose syncs fail', { kind: 'sync' }],
   ] as const)('is released by a log %s', async (_what, { kind }) => {
-    const before = freeArenas()
     const fs = new SimulatedFileSystem()
     const wal = await openLog(fs, { dsync: false })
     fs.failNth(1, { error: 'EIO', filter: operation => operation.kind === kind })
     await appendMany(wal)
     expect(wal.status).toBe('failed')
     await wal.close()
-    expect(freeArenas()).toBe(before)
+    expect(freeArenas()).toBe(ALL_ARENAS)
   })
 
   it('is released when the log is closed on a full disk', async () => {
-    const before = freeArenas()
     const fs = new SimulatedFileSystem()
     const disk = new DiskSwitch(fs)
     const wal = await openLog(fs)
@@ -76,14 +79,13 @@ describe('a commit arena', () => {
     disk.set('full')
     const pending = appendMany(wal)
     await until(() => wal.status === 'paused')
-    expect(freeArenas()).toBeLessThan(before)
+    expect(freeArenas()).toBeLessThan(ALL_ARENAS)
     await wal.close()
     await pending
-    expect(freeArenas()).toBe(before)
+    expect(freeArenas()).toBe(ALL_ARENAS)
   })
 
   it('is not released during a write, even if the log fails', async () => {
-    const before = freeArenas()
     const fs = new SimulatedFileSystem()
     const disk = new DiskSwitch(fs)
     const clock = new ManualClock()
@@ -95,9 +97,9 @@ describe('a commit arena', () => {
     await until(() => disk.holdsWrite)
     clock.advance(5)
     await expect(written).rejects.toMatchObject({ code: 'WAL_FAILED' })
-    expect(freeArenas()).toBe(before - 1)
+    expect(freeArenas()).toBe(ALL_ARENAS - 1)
     disk.set('ok')
     await wal.close()
-    expect(freeArenas()).toBe(before)
+    expect(freeArenas()).toBe(ALL_ARENAS)
   })
 })

@@ -22,9 +22,13 @@ async function appendUntilPaused(wal: Wal<string>): Promise<number> {
   return wal.committedIndex - before
 }
 
-async function crashWhenFull(fs: SimulatedFileSystem): Promise<SimulatedFileSystem> {
-  await appendUntilPaused(await open(fs))
-  return fs.kill()
+async function crashWhenFull(fs: SimulatedFileSystem, reserveBytes?: number): Promise<SimulatedFileSystem> {
+  const wal = await open(fs, reserveBytes)
+  await appendUntilPaused(wal)
+  const afterKill = fs.kill()
+  // This cannot reach the new disk. It returns the paused commit's buffer to the pool that later tests use.
+  await wal.close().catch(() => undefined)
+  return afterKill
 }
 
 async function reservedBytes(fs: SimulatedFileSystem): Promise<number> {
@@ -121,10 +125,7 @@ describe('a large reserve', () => {
 
   it('pays for only one segment in a crash loop', async () => {
     let fs = new SimulatedFileSystem({ capacityBytes: reserveBytes + (256 << 10) })
-    for (let run = 0; run < 6; run++) {
-      await appendUntilPaused(await open(fs, reserveBytes))
-      fs = fs.kill()
-    }
+    for (let run = 0; run < 6; run++) fs = await crashWhenFull(fs, reserveBytes)
     expect(await reservedBytes(fs)).toBe(reserveBytes - SEGMENT_HEADER_BYTES)
   })
 
