@@ -206,7 +206,8 @@ server.close().closeAllConnections()
 // - By default, Mosquitto queues 1,000 messages while we are away or behind, drops further ones, and loses all at a restart.
 //   Raise `max_queued_messages`, and set `persistence true`. A crash of the broker still loses those since its last save.
 //   It also repeats the queue of that save, so the log's keys must outlast `autosave_interval` (30 minutes by default).
-// - Each message waits for an fsync of its own. We measured 130 to 460 messages a second on a busy machine with two cores.
+// - Each message waits for an fsync of its own. On two cores, we measured about 2,000 messages a second, and
+//   130 to 460 while other programs kept the machine busy.
 // - Give each recorder its own CLIENT_ID, also in a trial. Otherwise, one takes the messages of the other.
 // - Run it under a supervisor that restarts it. It exits if the disk is too full for a snapshot.
 // - The snapshots are the only record of the deleted readings. Stop the program, and back up its whole directory.
