@@ -128,6 +128,7 @@ function writeSampleFile(): string {
 //
 // Before you go to production:
 // - Raise the two bounds, which are tiny here. Each save writes the whole view, so raise SAVE_INTERVAL_MS too.
+//   Keep it well below a minute, or health() reports the hold as stalled. The default is 10 seconds.
 // - The snapshots are the only record of the deleted readings. Stop the program, and back up its whole directory.
 // - A changed addReading() continues from the old totals. To compute them again, import into a new directory.
 //   If you no longer have the input, see "Changing a view" and "Adding a view later" in docs/guides/projections.md.

@@ -206,6 +206,7 @@ server.close().closeAllConnections()
 // - By default, Mosquitto queues 1,000 messages while we are away or behind, drops further ones, and loses all at a restart.
 //   Raise `max_queued_messages`, and set `persistence true`. A crash of the broker still loses those since its last save.
 //   It also repeats the queue of that save, so the log's keys must outlast `autosave_interval` (30 minutes by default).
+//   Above about 130 messages a second, that needs a larger bound than 64 MiB.
 // - Each message waits for an fsync of its own. On two cores, we measured about 2,000 messages a second, and
 //   130 to 460 while other programs kept the machine busy.
 // - Give each recorder its own CLIENT_ID, also in a trial. Otherwise, one takes the messages of the other.

@@ -135,6 +135,7 @@ async function serveSampleFeed(): Promise<number> {
 //
 // Before you go to production:
 // - Raise the two bounds, which are tiny here. Each save writes the whole view, so raise SAVE_INTERVAL_MS too.
+//   Keep it well below a minute, or health() reports the hold as stalled. The default is 10 seconds.
 // - While the log is full, the recorder does not read, so the feed may drop lines. A stop then waits for space.
 // - Run it under a supervisor that restarts it. It exits if the disk is too full for a snapshot.
 // - The snapshots are the only record of the deleted readings. Stop the program, and back up its whole directory.

@@ -175,8 +175,8 @@ export interface WalOptions {
    */
   forceUnlock?: boolean | undefined
   /**
-   * Logs a warning for each fsync, O_DSYNC write or rotation slower than this many milliseconds. `Infinity` disables it.
-   * Default: 1000.
+   * Logs a warning for each rotation, and each fsync or O_DSYNC write of entries, slower than this many milliseconds.
+   * `Infinity` disables it. Default: 1000.
    */
   slowSyncMs?: number | undefined
   /** A pino-compatible logger. See docs/operations/logging.md. Default: warnings and errors become process warnings. */
