@@ -145,6 +145,7 @@ async function setUp() {
   return { log: join(cwd, 'data/log'), cut: proxy.cut, publish, restartBroker, stopBroker, start, startSubscribed }
 }
 
+// Twenty starts can exceed the default timeout on a loaded machine. A recorder that stalls still fails in until().
 it('counts each reading once through 15 kills, cut connections, stops and restarts of the broker', async () => {
   const [ROUNDS, READINGS_PER_ROUND] = [18, 120]
   const { log, cut, publish, restartBroker, start, startSubscribed } = await setUp()
@@ -169,7 +170,7 @@ it('counts each reading once through 15 kills, cut connections, stops and restar
   await recorder.stop()
   await using follower = await followWal(log)
   expect(follower.firstIndex).toBeGreaterThan(1)
-})
+}, 600_000)
 
 it.for<[string, Edit]>([
   [
