@@ -47,6 +47,8 @@ export class Fold<T, State> {
       failsIfBehind: true,
       mergeCommits: () => true,
       skipGaps,
+      // The state may keep or change a payload. Parsed JSON shares no memory, and is read faster without a copy.
+      copy: this.#log.encoding.name !== 'json',
     })
     onAbort(signal, reason => this.#cursor.close(reason))
     this.#evolve = evolve

@@ -378,3 +378,12 @@ test('prunes after a save that close() has overtaken, so that short runs leave o
   await lastValueFrom(scan())
   expect(fileSystem.listSync('/snapshots')).toHaveLength(2)
 })
+
+test('gives evolve() payloads that it may keep and change', async () => {
+  const fileSystem = new SimulatedFileSystem()
+  await using wal = await openWal('/log', { fileSystem })
+  await wal.appendBatch([Buffer.of(1), Buffer.of(2)])
+  const snapshots = snapshotStore<Buffer | null>('/view', { fileSystem })
+  const last = await firstValueFrom(scanLog(wal, { initial: () => null, evolve: (_, data) => data, snapshots }))
+  expect(last!.buffer.byteLength).toBe(1)
+})
