@@ -65,7 +65,9 @@ export class ScanRun<T, State> {
     const first = await fold.catchUp()
 
     this.#stopped.signal.throwIfAborted()
-    if (!this.#storage.isSavedAt(first.index)) await this.#storage.save(first)
+    // Without a hold, only the first state tells a program that its entries are saved, and may be deleted.
+    const mayPostpone = this.#options.hold !== undefined
+    if (!this.#storage.isSavedAt(first.index)) await this.#storage.save(first, { mayPostpone })
 
     this.#stopped.signal.throwIfAborted()
     this.#saves.start()

@@ -63,7 +63,7 @@ export class SaveSchedule<T, State> {
   readonly #saveIfNeeded = (): void => {
     const latest = this.#latest
     if (latest === undefined || this.saving !== undefined || !this.#needsSave(latest.index)) return
-    this.saving = this.#storage.save(latest).then(() => this.#onSaved(), this.#onError)
+    this.saving = this.#storage.save(latest).then(() => this.#onSaved(latest.index), this.#onError)
   }
 
   #needsSave(index: number): boolean {
@@ -74,10 +74,11 @@ export class SaveSchedule<T, State> {
     return mayBlockWrites && !this.#storage.isSavedAt(index)
   }
 
-  #onSaved(): void {
+  #onSaved(index: number): void {
     this.saving = undefined
     if (this.#phase === 'stopped') return
     this.#startInterval()
-    this.#saveIfNeeded() // The log may have filled up meanwhile.
+    // The log may have filled up meanwhile. A save that lacked space waits for the interval, or for the next 'pause'.
+    if (this.#storage.isSavedAt(index)) this.#saveIfNeeded()
   }
 }

@@ -16,6 +16,8 @@ import { ViewStorage } from './storage.js'
  * - It emits the state each time it has caught up: not for each entry, and never inside an atomic batch. If `evolve`
  *   changes the state in place, use `map()` to copy from it before an operator compares, keeps or delays it.
  * - It saves before it first emits, and then at the interval. It does not save when it stops, and deletes no entry.
+ * - A full disk postpones the saves of a running view. A view that has a snapshot and a `hold` also starts without
+ *   saving, so only the hold tells which entries may be deleted.
  * - Closing the log ends it like `observe()`: a view that is behind, or has not started, fails with `WAL_CLOSED`.
  *   A subscription to a closed log completes without a state, so that `retry()` ends.
  *

@@ -65,8 +65,11 @@ export class ViewStorage<T, State> {
     return this.#saved?.oldestIndex === index
   }
 
-  /** Encodes the state synchronously. close() can make a step fail, which is no error: it leaves what a crash would. */
-  async save({ state, index }: StateAt<State>): Promise<void> {
+  /**
+   * Encodes the state synchronously. close() can make a step fail, which is no error: it leaves what a crash would.
+   * With `mayPostpone`, the same goes for a full disk.
+   */
+  async save({ state, index }: StateAt<State>, { mayPostpone = true } = {}): Promise<void> {
     const wal = this.#wal
     const { snapshots } = this.#options
     this.#saved = undefined
@@ -77,7 +80,9 @@ export class ViewStorage<T, State> {
       await this.#moveHold(position)
       this.#saved = { index, path, oldestIndex: retainFrom - 1 }
     } catch (error) {
-      if (!isClosing(wal)) throw error
+      if (isClosing(wal)) return
+      if (!(mayPostpone && error instanceof WalError && error.code === 'WAL_NO_SPACE')) throw error
+      internalsOf(wal)!.logger?.warn({ path: snapshots.directory, error }, 'no space left, snapshot postponed')
     }
   }
 

@@ -387,3 +387,31 @@ test('gives evolve() payloads that it may keep and change', async () => {
   const last = await firstValueFrom(scanLog(wal, { initial: () => null, evolve: (_, data) => data, snapshots }))
   expect(last!.buffer.byteLength).toBe(1)
 })
+
+test('answers on a full disk, and moves its hold only once there is space', async () => {
+  const { wal, snapshots, scan, fileSystem } = await setUp(BOUNDED)
+  await snapshots.save(wal, 0, { cents: 0 })
+  await wal.appendBatch(sales(5))
+  fileSystem.capacityBytes = fileSystem.usedBytes
+  const hold = wal.consumer('total')
+  const view = scan({ hold, saveIntervalMs: 1 })
+  view.subscribe()
+  expect([await centsOf(view), hold.checkpointIndex]).toEqual([5, 0])
+  fileSystem.capacityBytes = Infinity
+  await wal.waitForProcessed('total', 5)
+})
+
+test('without a hold, keeps running on a full disk, but does not start without saving', async () => {
+  const warn = vi.fn()
+  const { wal, scan, fileSystem } = await setUp({ logger: { ...fakeLogger().logger, warn } })
+  const view = scan({ saveIntervalMs: 1 })
+  const running = view.subscribe()
+  await centsOf(view)
+  await wal.appendBatch(sales(5))
+  fileSystem.capacityBytes = 0
+  await vi.waitFor(() => expect(warn).toHaveBeenCalledWith(expect.anything(), 'no space left, snapshot postponed'))
+  expect(await centsOf(view)).toBe(5)
+
+  running.unsubscribe()
+  await expect(centsOf(view)).rejects.toMatchObject({ code: 'WAL_NO_SPACE' })
+})
