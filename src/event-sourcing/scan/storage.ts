@@ -1,5 +1,5 @@
 import { refusedResult, refusePromise } from '../../core/callbacks.js'
-import { WalError } from '../../core/errors.js'
+import { logClosed, WalError } from '../../core/errors.js'
 import { internalsOf } from '../../core/internals.js'
 import { isClosing } from '../../core/status.js'
 import type { WalBase } from '../../core/types/log.js'
@@ -48,7 +48,7 @@ export class ViewStorage<T, State> {
 
     // If the log has lost its first entries, save() refuses index 0, and explains the remedies.
     const index = internalsOf(wal)!.history.hasFirstEntry ? wal.firstIndex - 1 : 0
-    const { path } = await snapshots.save(wal, index, state)
+    const { path } = await this.#write(() => snapshots.save(wal, index, state))
     const snapshot = await snapshots.load(wal)
     if (snapshot !== undefined) return snapshot
     const message = `${path} was saved, but cannot be loaded. Check the disk, and that nothing else uses its directory.`
@@ -74,9 +74,10 @@ export class ViewStorage<T, State> {
     const { snapshots } = this.#options
     this.#saved = undefined
     try {
-      if (isClosing(wal)) return
-      const { position, path } = await snapshots.save(wal, index, state)
-      const { retainFrom } = await snapshots.prune(wal)
+      const { position, path, retainFrom } = await this.#write(async () => {
+        const saved = await snapshots.save(wal, index, state)
+        return { ...saved, ...(await snapshots.prune(wal)) }
+      })
       await this.#moveHold(position)
       this.#saved = { index, path, oldestIndex: retainFrom - 1 }
     } catch (error) {
@@ -84,6 +85,15 @@ export class ViewStorage<T, State> {
       if (!(mayPostpone && error instanceof WalError && error.code === 'WAL_NO_SPACE')) throw error
       internalsOf(wal)!.logger?.warn({ path: snapshots.directory, error }, 'no space left, snapshot postponed')
     }
+  }
+
+  /** No write starts once the log is closing, and close() waits for one that has started. */
+  #write<Result>(write: () => Promise<Result>): Promise<Result> {
+    const wal = this.#wal
+    if (isClosing(wal)) throw logClosed(wal.directory, 'Await a state of scanLog(), or unsubscribe, before close().')
+    const writing = write()
+    internalsOf(wal)!.consumers.endAfter(writing)
+    return writing
   }
 
   async #moveHold(position: string): Promise<void> {

@@ -374,7 +374,7 @@ test('prunes after a save that close() has overtaken, so that short runs leave o
   await wal.appendBatch(sales(3))
   for (const cents of [1, 2]) await snapshots.save(wal, cents, { cents })
   const save = snapshots.save.bind(snapshots)
-  vi.spyOn(snapshots, 'save').mockImplementation((log, at, total) => save(log, at, total).finally(() => wal.close()))
+  vi.spyOn(snapshots, 'save').mockImplementation((...args) => save(...args).finally(() => void wal.close()))
   await lastValueFrom(scan())
   expect(fileSystem.listSync('/snapshots')).toHaveLength(2)
 })
@@ -399,6 +399,18 @@ test('answers on a full disk, and moves its hold only once there is space', asyn
   expect([await centsOf(view), hold.checkpointIndex]).toEqual([5, 0])
   fileSystem.capacityBytes = Infinity
   await wal.waitForProcessed('total', 5)
+})
+
+test.each([0, 3, 8, 21, 34])('writes nothing after a close() that follows its start by %i turns', async count => {
+  const { wal, scan, fileSystem } = await setUp()
+  fileSystem.slow = ({ path }) => (path.startsWith('/snapshots') ? turns(2) : undefined)
+  const running = scan().subscribe()
+  await turns(count)
+  running.unsubscribe()
+  await wal.close()
+  const { operations } = fileSystem
+  await turns(100)
+  expect(fileSystem.operations).toBe(operations)
 })
 
 test('without a hold, keeps running on a full disk, but does not start without saving', async () => {
