@@ -8,7 +8,7 @@ import type { SnapshotStore } from '../snapshots/store.js'
 /** Options for `scanLog()`. */
 export interface ScanLogOptions<T, State> {
   /** Returns the state before the first entry, which may be null but not undefined. It is called only if there is no usable snapshot. */
-  initial: () => State
+  initial: () => NoInfer<State>
   /**
    * Returns the state after an entry, and may change `state` in place. It must be synchronous, and keep nothing outside
    * the state. It also gets the entry of `deleteKey()`, so check `entry.firstVersion` if you delete keys.

@@ -1,7 +1,7 @@
 import { rmSync } from 'node:fs'
 import { pipeline } from 'node:stream/promises'
 import { firstValueFrom, lastValueFrom, map, type Observable, retry, tap } from 'rxjs'
-import { expect, onTestFinished, test, vi } from 'vitest'
+import { expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
 import { repairWal } from '../../../src/extensions/admin/index.js'
 import { shareWal } from '../../../src/extensions/shared/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
@@ -411,6 +411,13 @@ test.each([0, 3, 8, 21, 34])('writes nothing after a close() that follows its st
   const { operations } = fileSystem
   await turns(100)
   expect(fileSystem.operations).toBe(operations)
+})
+
+test('takes the type of its state from the store, and not from an empty Map', async () => {
+  const { wal, fileSystem } = await setUp()
+  const snapshots = snapshotStore<Map<string, number>>('/view', { fileSystem })
+  const view = scanLog(wal, { initial: () => new Map(), evolve: state => state, snapshots })
+  expectTypeOf((await firstValueFrom(view)).get('tea')).toEqualTypeOf<number | undefined>()
 })
 
 test('without a hold, keeps running on a full disk, but does not start without saving', async () => {
