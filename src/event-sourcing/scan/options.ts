@@ -3,7 +3,7 @@ import { internalsOf, localLogRule } from '../../core/internals.js'
 import type { Entry } from '../../core/types/entries.js'
 import type { WalBase } from '../../core/types/log.js'
 import { checkArgument, checkOptions, invalidOption, objectWith, rules } from '../../core/validate.js'
-import type { SnapshotStore } from '../snapshots/store.js'
+import { type SnapshotStore, storesOfViews } from '../snapshots/store.js'
 
 /** Options for `scanLog()`. */
 export interface ScanLogOptions<T, State> {
@@ -68,4 +68,5 @@ export function claimResources<T, State>(wal: WalBase<T>, { snapshots, hold }: S
   const taken = resources.find(resource => claimed.includes(resource))
   if (taken) throw invalidOption(`Another scanLog() uses ${taken}. Reuse its result, or give each view its own`)
   resourcesByLog.set(wal, [...claimed, ...resources])
+  storesOfViews.add(snapshots)
 }

@@ -434,3 +434,22 @@ test('without a hold, keeps running on a full disk, but does not start without s
   running.unsubscribe()
   await expect(centsOf(view)).rejects.toMatchObject({ code: 'WAL_NO_SPACE' })
 })
+
+class Book {
+  orders = []
+}
+
+test.each([new Date(0), new Book(), { toJSON: () => 1 }])(
+  'refuses %o with a json() that has no upcast',
+  async value => {
+    const { wal, fileSystem } = await setUp()
+    const initial = () => ({ all: [value] })
+    const store = (directory: string, encoding = json()) => snapshotStore(directory, { fileSystem, encoding })
+    const query = (snapshots = store('/bare')) =>
+      firstValueFrom(scanLog(wal, { initial, evolve: state => state, snapshots }))
+
+    await expect(query()).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY' })
+    await query(store('/upcast', json({ upcast: initial })))
+    await store('/no-view').save(wal, 0, initial())
+  },
+)
