@@ -1,9 +1,12 @@
 import { jetstreamManager } from '@nats-io/jetstream'
+import { firstValueFrom } from 'rxjs'
 import { expect, it } from 'vitest'
 import { text } from '../../../src/codec/encodings/encoding.js'
 import type { Wal, WalFollower } from '../../../src/core/types/log.js'
 import { copyWal } from '../../../src/extensions/admin/copy.js'
-import { openMemoryWal } from '../../../src/extensions/testing/index.js'
+import { openMemoryWal, SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { snapshotStore } from '../../../src/index.js'
+import { scanLog } from '../../../src/rxjs.js'
 import { walError } from '../../helpers/waiting.js'
 import { range } from '../../system/contract/fixture.js'
 import { eventually, openFollower, openWriter, uniqueName } from './helpers.js'
@@ -81,4 +84,21 @@ it('names the startIndex that a copy into an empty log needs', async () => {
   expect(message).toContain('startIndex: 42')
   await copyWal(source, await openWriter(nats.nc, name, { startIndex: 42 }))
   expect((await (await openWriter(nats.nc, name, { startIndex: 7 })).get(42)).data).toBe('a')
+})
+
+it('builds no view from a log with a startIndex, which may be the copy of a trimmed log', async () => {
+  const name = uniqueName()
+  const fileSystem = new SimulatedFileSystem()
+  const store = (revision: number) => snapshotStore<number>('/count', { revision, fileSystem })
+  async function count(revision: number): Promise<number> {
+    const follower = await openFollower(nats.nc, name)
+    return firstValueFrom(scanLog(follower, { initial: () => 0, evolve: n => n + 1, snapshots: store(revision) }))
+  }
+  const wal = await openWriter(nats.nc, name, { startIndex: 42 })
+  await wal.append('a')
+
+  await walError(count(1), 'WAL_INDEX_OUT_OF_RANGE')
+  await store(1).save(wal, 41, 41)
+  await walError(count(2), 'WAL_TRUNCATED')
+  expect(await count(1)).toBe(42)
 })
