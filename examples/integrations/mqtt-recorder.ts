@@ -64,8 +64,10 @@ function keyOf({ sensor, bootId, counter }: Reading): string {
   return JSON.stringify([sensor, bootId, counter])
 }
 
-function reportInvalid(error: unknown): void {
-  console.error(`message skipped: ${error instanceof z.ZodError ? z.prettifyError(error) : error}`)
+// The broker forgets a skipped message, so this report is its only copy. Leave the payload out if it is confidential.
+function reportInvalid(error: unknown, payload: Buffer): void {
+  const reason = error instanceof z.ZodError ? z.prettifyError(error) : error
+  console.error(`message skipped: ${JSON.stringify(payload.toString())}: ${reason}`)
 }
 
 function parse(payload: Buffer) {
@@ -73,7 +75,7 @@ function parse(payload: Buffer) {
     const record = JSON.parse(new TextDecoder('utf-8', { fatal: true }).decode(payload))
     return { record, reading: schema.parse(record) }
   } catch (error) {
-    reportInvalid(error)
+    reportInvalid(error, payload)
     return undefined
   }
 }
@@ -92,7 +94,7 @@ async function store(payload: Buffer): Promise<void> {
     } catch (error) {
       const code = error instanceof WalError ? error.code : undefined
       if (code === 'WAL_WRONG_EXPECTED_VERSION') return // The key exists, so an earlier delivery is on disk.
-      if (code === 'WAL_INVALID_ENTRY' || code === 'WAL_ENTRY_TOO_LARGE') return reportInvalid(error)
+      if (code === 'WAL_INVALID_ENTRY' || code === 'WAL_ENTRY_TOO_LARGE') return reportInvalid(error, payload)
       if (code !== 'WAL_NO_SPACE') throw error
       await sleep(FULL_LOG_DELAY_MS) // A full log makes a stream wait, but it rejects append().
     }
@@ -195,6 +197,8 @@ server.close().closeAllConnections()
 // To record other data, change TOPIC, CLIENT_ID, `schema`, keyOf(), dayOf(), Totals, addReading() and toRows():
 // - A key has at most 255 bytes, and must be the same in every delivery. If two readings share one, the second is dropped
 //   without an error. So a counter alone is not enough. A UUID from the sender is, or a sensor with a time that never repeats.
+// - The broker keeps every subscription of a CLIENT_ID, so an earlier TOPIC is still recorded, without an error.
+//   After you change TOPIC, call client.unsubscribeAsync() for the old one. What is already queued still arrives.
 // - Readings arrive in any order. To keep the latest one in the view, compare their times.
 // - Keep all state in the view, as plain data. Once the log has deleted entries, a new or changed view needs a further step.
 //   See "Adding a view later" and "Changing a view" in docs/guides/projections.md.

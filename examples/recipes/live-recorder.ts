@@ -76,8 +76,9 @@ async function* receive(): AsyncGenerator<Buffer> {
   for (let chunk = socket.read(); chunk !== null; chunk = socket.read()) yield chunk
 }
 
-function reportInvalid({ message }: Error): void {
-  console.error(`line skipped: ${message}`)
+// This report is the only copy of a skipped line. Leave the line out if it is confidential.
+function reportInvalid({ message }: Error, line: unknown): void {
+  console.error(`line skipped: ${JSON.stringify(Buffer.isBuffer(line) ? line.toString() : line)}: ${message}`)
 }
 
 async function recordFeed(): Promise<void> {

@@ -218,6 +218,7 @@ it('reports and skips invalid messages', async () => {
   expect(await recorder.finalRows()).toEqual(expectedRows([1]))
   await recorder.stop()
   expect(recorder.stderr.match(/message skipped/g)).toHaveLength([...invalid, 'marker'].length)
+  expect(recorder.stderr).toContain('warm')
 })
 
 it('rotates once for a new day, although late readings follow', async () => {
