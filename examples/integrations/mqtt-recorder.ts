@@ -200,6 +200,8 @@ server.close().closeAllConnections()
 // - The broker keeps every subscription of a CLIENT_ID, so an earlier TOPIC is still recorded, without an error.
 //   After you change TOPIC, call client.unsubscribeAsync() for the old one. What is already queued still arrives.
 // - Readings arrive in any order. To keep the latest one in the view, compare their times.
+// - The schema also runs at each read, so it must accept every stored reading, and a default must be constant.
+//   If readings have no time, add one to the record before you store it.
 // - Keep all state in the view, as plain data. Once the log has deleted entries, a new or changed view needs a further step.
 //   See "Adding a view later" and "Changing a view" in docs/guides/projections.md.
 //

@@ -131,6 +131,8 @@ async function serveSampleFeed(): Promise<number> {
 
 // To record other data, change `schema`, dayOf(), Totals and addReading():
 // - Every change of the day starts a segment. If readings can be late, use distinct() for `newDay`.
+// - The schema also runs at each read, so it must accept every stored reading, and a default must be constant.
+//   If readings have no time, add one to the record before you store it.
 // - Keep all state in the view, as plain data. Once the log has deleted entries, a new or changed view needs a further step.
 //   See "Adding a view later" and "Changing a view" in docs/guides/projections.md.
 //
