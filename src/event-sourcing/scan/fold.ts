@@ -20,6 +20,8 @@ export interface StateAt<State> {
 
 /** Applies the entries after a snapshot to its state. Once a call has rejected, that state is unusable. */
 export class Fold<T, State> {
+  /** Set while `evolve` runs, and after it has failed. */
+  evolvingIndex: number | undefined
   readonly #log: ReadableLog<T>
   readonly #evolve: ScanLogOptions<T, State>['evolve']
   readonly #signal: AbortSignal
@@ -84,8 +86,10 @@ export class Fold<T, State> {
     for (const entry of this.#unapplied) {
       if (entry.index > goal) break
       this.#signal.throwIfAborted()
+      this.evolvingIndex = entry.index
       this.#state = refusePromise('evolve', evolve(this.#state, entry.data, entry))
       if (this.#state === undefined) throw noStateError(entry.index)
+      this.evolvingIndex = undefined
       count++
       const pause = this.#budget.pause()
       if (pause) await pause

@@ -30,6 +30,7 @@ export class ScanRun<T, State> {
   readonly #output: Output<State>
   readonly #saves: SaveSchedule<T, State>
   readonly #stopped = new AbortController()
+  #fold: Fold<T, State> | undefined
 
   constructor(
     wal: WalBase<T>,
@@ -41,7 +42,7 @@ export class ScanRun<T, State> {
     this.#options = options
     this.#storage = storage
     this.#output = output
-    this.#saves = new SaveSchedule(wal, options, storage, error => output.error(error))
+    this.#saves = new SaveSchedule(wal, options, storage, error => this.#fail(error))
     output.add(() => this.#stop())
   }
 
@@ -50,7 +51,7 @@ export class ScanRun<T, State> {
     try {
       if (!this.#output.closed && !isClosing(this.#wal)) await this.#takeSteps()
     } catch (error) {
-      this.#output.error(error)
+      this.#fail(error)
       await nextTurn() // retry() must not block the event loop if the error needs no I/O.
     }
     await this.#saves.saving
@@ -62,6 +63,7 @@ export class ScanRun<T, State> {
 
     this.#failAtTruncation(snapshot.position)
     const fold = new Fold(this.#wal, this.#options, snapshot, this.#stopped.signal)
+    this.#fold = fold
     const first = await fold.catchUp()
 
     this.#stopped.signal.throwIfAborted()
@@ -78,6 +80,15 @@ export class ScanRun<T, State> {
       await new Promise(resolve => nextTick(resolve))
       this.#publish(await fold.catchUp())
     }
+  }
+
+  /** Logs the error, because retry() hides it, and one from `evolve` does not name its entry. */
+  #fail(error: unknown): void {
+    if (!this.#stopped.signal.aborted && !isClosing(this.#wal)) {
+      const fields = { path: this.#options.snapshots.directory, index: this.#fold?.evolvingIndex, error }
+      internalsOf(this.#wal)!.logger?.error(fields, 'view failed')
+    }
+    this.#output.error(error)
   }
 
   #publish(latest: StateAt<State>): void {

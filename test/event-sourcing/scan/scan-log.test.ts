@@ -388,6 +388,14 @@ test('gives evolve() payloads that it may keep and change', async () => {
   expect(last!.buffer.byteLength).toBe(1)
 })
 
+test('logs the entry at which evolve() fails', async () => {
+  const error = vi.fn()
+  const { wal, scan } = await setUp({ logger: { ...fakeLogger().logger, error } })
+  await wal.appendBatch([{ cents: 1 }, null as never])
+  await expect(centsOf(scan())).rejects.toThrow(TypeError)
+  expect(error.mock.calls).toMatchObject([[{ index: 2 }, 'view failed']])
+})
+
 test('answers on a full disk, and moves its hold only once there is space', async () => {
   const { wal, snapshots, scan, fileSystem } = await setUp(BOUNDED)
   await snapshots.save(wal, 0, { cents: 0 })
