@@ -209,6 +209,8 @@ server.close().closeAllConnections()
 // - The log forgets a key when retention deletes its entry, and would then count a repeat again. 64 MiB keep the last
 //   250,000 or so of these readings. Choose a bound that lasts longer than a sensor or the broker can repeat one.
 // - Publish with QoS 1. The broker queues nothing for us before our first subscription.
+// - Test your broker: stop the recorder, publish, start it, and count. With `per_listener_settings true`, Mosquitto 2.0.20
+//   queues nothing while we are away, and we cannot tell.
 // - By default, Mosquitto queues 1,000 messages while we are away or behind, drops further ones, and loses all at a restart.
 //   Raise `max_queued_messages`, and set `persistence true`. A crash of the broker still loses those since its last save.
 //   It also repeats the queue of that save, so the log's keys must outlast `autosave_interval` (30 minutes by default).
