@@ -104,3 +104,16 @@ it('has a view that equals the stored lines after kills', async () => {
   expect(await last.ended, last.stderr).toBe(0)
   expect(last.stdout).toBe(reportOf(stored))
 })
+
+it('starts a segment with the first reading of each day', async () => {
+  const feed = [1, 1, 2, 2, 2, 3, 3].map(day => LINE.replace('01T', `0${day}T`)).join('')
+  const port = await serveFeed(socket => socket.write(feed))
+  const printSeals = "wal.on('rotate', ({ sealed }) => console.log('sealed at', sealed.lastIndex))\nawait Promise.race("
+  const cwd = writeProgram(replaceOnce(forNode20(recipeCode('live-recorder')), 'await Promise.race(', printSeals))
+  const program = startProgram(cwd, 'main.mjs', port)
+
+  const seals = () => program.stdout.match(/sealed at \d+/g) ?? []
+  await until(() => seals().length >= 2)
+  await program.kill()
+  expect(seals()).toEqual(['sealed at 2', 'sealed at 5'])
+})

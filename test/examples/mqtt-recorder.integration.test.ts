@@ -206,6 +206,18 @@ it('acknowledges nothing while the log is full, can stop then, and continues onc
   expect(await recorder.finalRows()).toEqual(expectedRows(range(1, 50)))
 })
 
+it('exits without acknowledging a message whose append has failed', async () => {
+  const { publish, start, startSubscribed } = await setUp()
+  const failAppends = "wal.append = () => Promise.reject(new WalError('WAL_FAILED', 'The disk broke.')); server.listen("
+  const failing = await startSubscribed(['server.listen(', failAppends])
+  await publish([messageOf(1)])
+  await until(() => failing.child.exitCode !== null || failing.count('handled') > 0)
+  expect(failing.count('handled')).toBe(0)
+  expect(await failing.ended).toBe(1)
+
+  expect(await (await start()).finalRows()).toEqual(expectedRows([1]))
+})
+
 it('reports and skips invalid messages', async () => {
   const { publish, startSubscribed } = await setUp()
   const recorder = await startSubscribed()

@@ -119,6 +119,10 @@ class Recorder {
     return (await this.#run(0)).stdout
   }
 
+  async finishWithAbsolutePath(): Promise<string> {
+    return (await this.#node(0, 'main.mjs', this.path('input'), 'data')).stdout
+  }
+
   async finishAfterPowerLosses(seed: number): Promise<string> {
     return (await this.#node(0, fromRoot('test/examples/recorder-power-loss.mjs'), 'input', '/data', `${seed}`)).stdout
   }
@@ -287,6 +291,12 @@ describe('the recorder, with changing input', () => {
       recorder.setInput(readings)
       await recorder.expectExact()
     }
+  })
+
+  it('recognizes its file under another path', async () => {
+    const recorder = new Recorder(firstDays(2))
+    await recorder.expectExact()
+    expect(await recorder.finishWithAbsolutePath()).toBe(expectedOutput(firstDays(2)))
   })
 
   it('counts a last line that has no newline', async () => {

@@ -111,6 +111,33 @@ test('does not move a consumer that is running', async () => {
   await expect(centsOf(scan({ hold }))).rejects.toMatchObject({ code: 'WAL_CONSUMER_ACTIVE' })
 })
 
+test('runs beside another consumer that is running', async () => {
+  const { wal, scan } = await setUp(BOUNDED)
+  void wal.consumer('uplink').run(() => {})
+  await wal.appendBatch(sales(5))
+  expect(await centsOf(scan({ hold: wal.consumer('total') }))).toBe(5)
+})
+
+test('saves once for each interval, however many commits it has', async () => {
+  const { wal, snapshots, scan } = await setUp()
+  // The timers of RxJS use these.
+  vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] })
+  onTestFinished(() => void vi.useRealTimers())
+  const view = scan({ hold: wal.consumer('total'), saveIntervalMs: 1000 })
+  const running = view.subscribe()
+  await centsOf(view)
+
+  const save = vi.spyOn(snapshots, 'save')
+  for (let interval = 0; interval < 3; interval++) {
+    for (const sale of sales(3)) await wal.append(sale).then(() => centsOf(view))
+    vi.advanceTimersByTime(1000)
+    await wal.waitForProcessed('total', wal.lastIndex)
+    await until(() => vi.getTimerCount() === 1)
+  }
+  running.unsubscribe()
+  expect(save.mock.calls.map(([, index]) => index)).toEqual([3, 6, 9])
+})
+
 test('has moved the hold before its first answer, and saves nothing for a second one', async () => {
   const { wal, snapshots, scan } = await setUp({ ...BOUNDED, startIndex: 100 })
   await wal.appendBatch(sales(5))
