@@ -13,7 +13,6 @@ import {
 import { parsePosition } from '../../../../src/core/position.js'
 import { isClosing } from '../../../../src/core/status.js'
 import type { SimulatedFileSystem } from '../../../../src/extensions/testing/index.js'
-import { parseSnapshotIndex } from '../../../../src/file-log/snapshot-file.js'
 import {
   type Entry,
   type SnapshotStore,
@@ -24,6 +23,7 @@ import {
   type WalFollower,
 } from '../../../../src/index.js'
 import { scanLog } from '../../../../src/rxjs.js'
+import { parseSnapshotIndex } from '../../../../src/segments/snapshots/snapshot-file.js'
 import { TIME_SLICE_MS } from '../../../../src/util/timers.js'
 import { fakeLogger } from '../../../helpers/fake-logger.js'
 import { allows } from '../exceptions.js'

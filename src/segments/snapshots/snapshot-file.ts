@@ -1,12 +1,14 @@
 import { dirname } from 'node:path'
-import { crc32 } from '../codec/bytes/crc32.js'
-import { removeFile } from '../file-system/remove-file.js'
-import { renameFile } from '../file-system/rename.js'
-import { prepareDirectorySync } from '../file-system/sync-directory.js'
-import { createTempFile } from '../file-system/temp-file.js'
-import { readFully, writeAndClose } from '../file-system/transfer.js'
-import type { FileSystem } from '../file-system/types.js'
-import { withClosing } from '../util/promises.js'
+import { crc32 } from '../../codec/bytes/crc32.js'
+import type { LogHistory } from '../../core/backend.js'
+import { entryIdAt, parsePosition } from '../../core/position.js'
+import { removeFile } from '../../file-system/remove-file.js'
+import { renameFile } from '../../file-system/rename.js'
+import { prepareDirectorySync } from '../../file-system/sync-directory.js'
+import { createTempFile } from '../../file-system/temp-file.js'
+import { readWhole, writeAndClose } from '../../file-system/transfer.js'
+import type { FileSystem } from '../../file-system/types.js'
+import { withClosing } from '../../util/promises.js'
 
 /*
  * A snapshot. Little endian.
@@ -30,6 +32,12 @@ export interface SnapshotMetadata {
   encoding: string
   /** Milliseconds since the Unix epoch. */
   savedAt: number
+}
+
+/** A repair gives the log a new id, but keeps its epochs, whose ids are random too. */
+export function isSnapshotOf({ logId, position }: SnapshotMetadata, history: LogHistory, lastIndex: number): boolean {
+  const { index } = parsePosition(position)!
+  return logId === history.logId || (index <= lastIndex && entryIdAt(index, history.epochs) === position)
 }
 
 /** File names sort by index, then by time. */
@@ -73,7 +81,7 @@ export type ReadResult =
   | { metadata: SnapshotMetadata; state: Buffer; bytes: number }
   | { problem: string; isRoutine?: boolean; readError?: unknown }
 
-function decode(bytes: Buffer): ReadResult {
+export function decodeSnapshot(bytes: Buffer): ReadResult {
   if (bytes.length < BODY_OFFSET || !bytes.subarray(0, MAGIC.length).equals(MAGIC))
     return { problem: 'not a snapshot file' }
   const version = bytes.readUInt32LE(MAGIC.length)
@@ -89,8 +97,7 @@ export async function readSnapshot(fs: FileSystem, path: string, maxBytes = Infi
   return withClosing(await fs.open(path, 'read'), async file => {
     const size = await file.size()
     if (size > maxBytes) return { problem: `larger than ${maxBytes} bytes` }
-    const bytes = Buffer.allocUnsafeSlow(size)
-    return decode(bytes.subarray(0, await readFully(file, bytes, size, 0)))
+    return decodeSnapshot(await readWhole(file, size))
   })
 }
 
