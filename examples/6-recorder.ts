@@ -9,7 +9,7 @@
 import { createReadStream, mkdirSync, writeFileSync } from 'node:fs'
 import { pipeline } from 'node:stream/promises'
 import { distinctUntilChanged, firstValueFrom, lastValueFrom, Subject } from 'rxjs'
-import { json, lines, openWal, snapshotStore } from 'walrus-wal'
+import { json, lines, openWal } from 'walrus-wal'
 import { scanLog } from 'walrus-wal/rxjs'
 import { z } from 'zod'
 
@@ -77,14 +77,11 @@ function addReading(totals: Totals, reading: Reading): Totals {
 
 // An Observable of the totals. It emits them each time it has caught up with the log, and not for each entry.
 // Its first subscriber starts it, and further ones share it. It stops when the last one leaves, or the log closes.
-const projection = scanLog(wal, {
-  initial: () => new Map(),
+// Retention may delete the entries up to its last snapshot. If unsaved entries fill the log, the import waits for a save.
+const projection = scanLog(wal, 'daily', {
+  initial: (): Totals => new Map(),
   evolve: addReading,
-  snapshots: snapshotStore<Totals>(`${directory}/snapshots`),
   saveIntervalMs: SAVE_INTERVAL_MS,
-  // This is the consumer that `holdForConsumers` names. The view moves it to each snapshot, so that retention may delete
-  // the entries up to there. If unsaved entries fill the log, the import waits for a save.
-  hold: wal.consumer('daily'),
 })
 
 // 4. Run both until the file is stored. An error in either ends the program.
@@ -128,7 +125,7 @@ function writeSampleFile(): string {
 //
 // Before you go to production:
 // - Raise the two bounds, which are tiny here. Each save writes the whole view, so raise SAVE_INTERVAL_MS too.
-//   Keep it well below a minute, or health() reports the hold as stalled. The default is 10 seconds.
-// - The snapshots are the only record of the deleted readings. Stop the program, and back up its whole directory.
+//   The default is 10 seconds.
+// - The snapshots are the only record of the deleted readings. `walrus-wal backup` copies them with the running log.
 // - A changed addReading() continues from the old totals. To compute them again, import into a new directory.
 //   If you no longer have the input, see "Changing a view" and "Adding a view later" in docs/guides/projections.md.

@@ -12,7 +12,7 @@ import { createServer } from 'node:http'
 import { setTimeout as sleep } from 'node:timers/promises'
 import mqtt from 'mqtt'
 import { distinct, firstValueFrom, lastValueFrom, map, Subject } from 'rxjs'
-import { json, openWal, snapshotStore, WalError } from 'walrus-wal'
+import { json, openWal, WalError } from 'walrus-wal'
 import { scanLog } from 'walrus-wal/rxjs'
 import { z } from 'zod'
 
@@ -162,12 +162,11 @@ function addReading(totals: Totals, reading: Reading): Totals {
 }
 
 // An Observable of the totals. It runs while it has a subscriber.
-const projection = scanLog(wal, {
-  initial: () => new Map(),
+const projection = scanLog(wal, 'daily', {
+  initial: (): Totals => new Map(),
   evolve: addReading,
   // Raise the revision when you change Totals or addReading(), or the new code continues from the old totals.
-  snapshots: snapshotStore<Totals>(`${directory}/snapshots`, { revision: 1 }),
-  hold: wal.consumer('daily'), // The log keeps every entry after the last snapshot. If those fill it, the feed waits.
+  revision: 1,
 })
 
 // 5. Answer queries. A new subscriber's first totals have every reading that was acknowledged before.
@@ -219,4 +218,4 @@ server.close().closeAllConnections()
 //   130 to 460 while other programs kept the machine busy.
 // - Give each recorder its own CLIENT_ID, also in a trial. Otherwise, one takes the messages of the other.
 // - Run it under a supervisor that restarts it. It exits if the disk is too full for a snapshot.
-// - The snapshots are the only record of the deleted readings. Stop the program, and back up its whole directory.
+// - The snapshots are the only record of the deleted readings. `walrus-wal backup` copies them with the running log.

@@ -13,7 +13,7 @@ import { addAbortSignal } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { distinctUntilChanged, firstValueFrom, lastValueFrom, Subject } from 'rxjs'
-import { json, lines, openWal, snapshotStore } from 'walrus-wal'
+import { json, lines, openWal } from 'walrus-wal'
 import { scanLog } from 'walrus-wal/rxjs'
 import { z } from 'zod'
 
@@ -100,12 +100,10 @@ function addReading(totals: Totals, reading: Reading): Totals {
 }
 
 // An Observable of the totals. It runs while it has a subscriber.
-const projection = scanLog(wal, {
-  initial: () => new Map(),
+const projection = scanLog(wal, 'daily', {
+  initial: (): Totals => new Map(),
   evolve: addReading,
-  snapshots: snapshotStore<Totals>(`${directory}/snapshots`),
   saveIntervalMs: SAVE_INTERVAL_MS,
-  hold: wal.consumer('daily'), // The log keeps every entry after the last snapshot. If those fill it, the feed waits.
 })
 
 // 4. Run both until the shutdown. An error in either ends the program.
@@ -138,7 +136,7 @@ async function serveSampleFeed(): Promise<number> {
 //
 // Before you go to production:
 // - Raise the two bounds, which are tiny here. Each save writes the whole view, so raise SAVE_INTERVAL_MS too.
-//   Keep it well below a minute, or health() reports the hold as stalled. The default is 10 seconds.
+//   The default is 10 seconds.
 // - While the log is full, the recorder does not read, so the feed may drop lines. A stop then waits for space.
 // - Run it under a supervisor that restarts it. It exits if the disk is too full for a snapshot.
-// - The snapshots are the only record of the deleted readings. Stop the program, and back up its whole directory.
+// - The snapshots are the only record of the deleted readings. `walrus-wal backup` copies them with the running log.

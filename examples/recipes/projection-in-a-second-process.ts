@@ -10,7 +10,7 @@
 import { readFile, rename, writeFile } from 'node:fs/promises'
 import { pipeline } from 'node:stream/promises'
 import { exhaustMap, firstValueFrom, interval, map } from 'rxjs'
-import { followWal, json, openWal, snapshotStore, type WalConsumer, type WalFollower } from 'walrus-wal'
+import { followWal, json, openWal, type WalConsumer, type WalFollower } from 'walrus-wal'
 import { scanLog } from 'walrus-wal/rxjs'
 
 const LOG_DIRECTORY = 'data/takings/log'
@@ -32,13 +32,12 @@ async function publishPosition(position: string): Promise<void> {
 
 /** Returns the view and a query. The view runs while it has a subscriber, and emits each time it has caught up. */
 function createProjection(follower: WalFollower<Sale>) {
-  const projection = scanLog(follower, {
-    initial: () => ({ cents: 0 }),
+  const projection = scanLog(follower, 'takings', {
+    initial: (): View => ({ cents: 0 }),
     evolve: (view, sale) => ({ cents: view.cents + sale.cents }),
-    snapshots: snapshotStore<View>(SNAPSHOT_DIRECTORY),
+    directory: SNAPSHOT_DIRECTORY,
     saveIntervalMs: SAVE_INTERVAL_MS,
-    // scanLog() calls seek() once a snapshot is durable. This object stands in for the writer's consumer.
-    hold: { name: 'takings', seek: ({ position }) => publishPosition(position) },
+    moveHold: publishPosition, // scanLog() calls this once a snapshot is durable.
   })
 
   // The answer has every sale that the follower has seen. To include the very latest, await follower.catchUp() first.

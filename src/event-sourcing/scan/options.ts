@@ -1,72 +1,105 @@
+import { checkName } from '../../consumers/arguments.js'
 import { hasRetention } from '../../core/capabilities.js'
 import { internalsOf, localLogRule } from '../../core/internals.js'
-import type { Entry } from '../../core/types/entries.js'
+import type { Encoding, Entry } from '../../core/types/entries.js'
 import type { WalBase } from '../../core/types/log.js'
-import { checkArgument, checkOptions, invalidOption, objectWith, rules } from '../../core/validate.js'
-import { type SnapshotStore, storesOfViews } from '../snapshots/store.js'
+import { checkArgument, checkOptions, invalidOption, rules } from '../../core/validate.js'
+import { assertNotLinkedSync } from '../../file-system/linked-directory.js'
+import type { FileSystem } from '../../file-system/types.js'
+import { SNAPSHOTS_NAME } from '../../segments/model/name.js'
+import { type SnapshotStore, snapshotStore, storeRules, storesOfViews } from '../snapshots/store.js'
 
 /** Options for `scanLog()`. */
 export interface ScanLogOptions<T, State> {
-  /** Returns the state before the first entry, which may be null but not undefined. It is called only if there is no usable snapshot. */
-  initial: () => NoInfer<State>
+  /**
+   * Returns the state before the first entry, which may be null but not undefined. It is called only if there is no usable
+   * snapshot. It gives the state its type, so write `new Map<string, number>()`, and not `new Map()`.
+   */
+  initial: () => State
   /**
    * Returns the state after an entry, and may change `state` in place. It must be synchronous, and keep nothing outside
    * the state. It also gets the entry of `deleteKey()`, so check `entry.firstVersion` if you delete keys.
    */
   evolve: (state: State, data: T, entry: Entry<T>) => State
-  /** A store for this view alone. Change its `revision` when `initial` or `evolve` changes. */
-  snapshots: SnapshotStore<State>
-  /**
-   * Required if the log has `retention`: a `wal.consumer()` that `holdForConsumers` lists, and that nothing else uses.
-   * It is moved to each saved snapshot.
-   * Retention may then delete the earlier entries, so **back up the snapshots, which `wal.backup()` does not copy.**
-   */
-  hold?: { readonly name: string; seek(to: { position: string }): Promise<void> } | undefined
-  /** Milliseconds between saves. On a writer with `hold`, a full log ends the wait. Default: 10,000. */
+  /** Change it when `initial` or `evolve` changes. Snapshots with another revision are not loaded. Default: none. */
+  revision?: number | string | undefined
+  /** Serializes the state, as in `snapshotStore()`. The default takes plain data, including Map, Set and Date. */
+  encoding?: Encoding<State> | undefined
+  /** Milliseconds between saves. On a writer, a full log ends the wait. Default: 10,000. */
   saveIntervalMs?: number | undefined
   /** Skips ranges that `repairWal()` recorded as lost instead of failing with `WAL_CORRUPT`. Default: false. */
   skipGaps?: boolean | undefined
+  /**
+   * Required on a follower and on JetStream, and refused elsewhere. The snapshots are kept in `<directory>/<name>/`.
+   * **Such a view holds no entries, and no backup of the log includes it.**
+   */
+  directory?: string | undefined
+  /** Only with `directory`. Gets the position of each durable snapshot, for `seek()` on a consumer of the writer. */
+  moveHold?: ((position: string) => Promise<void>) | undefined
 }
 
-export function checkScanArguments<T, State>(wal: WalBase<T>, options: ScanLogOptions<T, State>): void {
+/** The checked arguments of `scanLog()`. */
+export interface View<T, State> extends ScanLogOptions<T, State> {
+  name: string
+  snapshots: SnapshotStore<State>
+  saveIntervalMs: number
+  /** Whether its hold decides what is deleted. Otherwise a program may take its first state as the proof of a save. */
+  mayStartUnsaved: boolean
+}
+
+export function resolveView<T, State>(
+  wal: WalBase<T>,
+  name: string,
+  options: ScanLogOptions<T, State>,
+): View<T, State> {
+  checkArguments(wal, name, options)
+  const { log, fileSystem, guardedFileSystem } = internalsOf(wal)!
+  const { revision, encoding, saveIntervalMs = 10_000, directory = `${wal.directory}/${SNAPSHOTS_NAME}` } = options
+  const path = `${directory}/${name}`
+  // A backup follows no link.
+  if (guardedFileSystem) for (const own of [directory, path]) assertNotLinkedSync(fileSystem as FileSystem, own)
+  const snapshots = snapshotStore(path, { revision, encoding, fileSystem: guardedFileSystem ?? fileSystem })
+  claimName(wal, name)
+  storesOfViews.add(snapshots)
+  const mayStartUnsaved = hasRetention(log) || options.moveHold !== undefined
+  return { ...options, name, snapshots, saveIntervalMs, mayStartUnsaved }
+}
+
+function checkArguments<T, State>(wal: WalBase<T>, name: string, options: ScanLogOptions<T, State>): void {
   checkArgument('scanLog()', 'wal', wal, {
     ...localLogRule,
     must: 'be a writer or a follower from this version of walrus-wal. For a shared log, see walrus-wal/docs/guides/projections.md#a-view-of-a-shared-log',
   })
+  checkName('scanLog()', name)
   checkOptions('scanLog()', options, {
     initial: { ...rules.function, required: true },
     evolve: { ...rules.function, required: true },
-    snapshots: { ...objectWith('load', 'save', 'prune'), required: true },
-    hold: { ...objectWith('seek'), must: 'be a consumer, such as wal.consumer(name)' },
+    revision: storeRules.revision,
+    encoding: storeRules.encoding,
     saveIntervalMs: rules.duration,
     skipGaps: rules.boolean,
+    directory: rules.directory,
+    moveHold: rules.function,
   })
 
-  const { log, consumers } = internalsOf(wal)!
-  const { hold } = options
-  if (!hasRetention(log)) return
-  if (hold === undefined) {
+  const { log, consumers, guardedFileSystem } = internalsOf(wal)!
+  if (guardedFileSystem === undefined && options.directory === undefined)
+    throw invalidOption("scanLog() needs a 'directory' for its snapshots on a follower and on JetStream")
+  if (guardedFileSystem !== undefined && (options.directory ?? options.moveHold) !== undefined)
+    throw invalidOption("scanLog() takes no 'directory' or 'moveHold' on a writer, which keeps the view with its log")
+  if (hasRetention(log) && !consumers.alwaysHolds(name)) {
     throw invalidOption(
-      "scanLog() needs 'hold' on a log with 'retention', which would delete entries that no snapshot has. Pass a wal.consumer() that nothing else uses. retention.holdForConsumers must list its name",
-    )
-  }
-  if (!consumers.alwaysHolds(hold.name)) {
-    throw invalidOption(
-      `scanLog() needs 'hold' to keep its entries, but retention may not wait for '${hold.name}'. retention.holdForConsumers must list its name, retention.whenFull must be 'pause', and the log must be stored in files`,
+      `scanLog() needs the entries that no snapshot has, but retention may not wait for '${name}'. retention.holdForConsumers must list its name, retention.whenFull must be 'pause', and the log must be stored in files`,
     )
   }
 }
 
-const resourcesByLog = /* @__PURE__ */ new WeakMap<object, string[]>()
+const namesByLog = /* @__PURE__ */ new WeakMap<object, Set<string>>()
 
-/** A claim outlasts the subscribers, because a second view would load the first one's state, or release its entries. */
-export function claimResources<T, State>(wal: WalBase<T>, { snapshots, hold }: ScanLogOptions<T, State>): void {
-  const resources = [`the snapshots in ${snapshots.directory}`]
-  if (hold !== undefined) resources.push(`the hold '${hold.name}'`)
-
-  const claimed = resourcesByLog.get(wal) ?? []
-  const taken = resources.find(resource => claimed.includes(resource))
-  if (taken) throw invalidOption(`Another scanLog() uses ${taken}. Reuse its result, or give each view its own`)
-  resourcesByLog.set(wal, [...claimed, ...resources])
-  storesOfViews.add(snapshots)
+/** A claim outlasts the subscribers, because a second view would load the first one's state. Some disks ignore case. */
+function claimName(wal: object, name: string): void {
+  const claimed = namesByLog.get(wal) ?? new Set()
+  if (claimed.has(name.toLowerCase()))
+    throw invalidOption(`Another scanLog() has the name '${name}', ignoring case. Reuse its result, or choose another`)
+  namesByLog.set(wal, claimed.add(name.toLowerCase()))
 }

@@ -5,7 +5,7 @@ import { isClosing } from '../../core/status.js'
 import type { WalBase } from '../../core/types/log.js'
 import { nextTick, nextTurn } from '../../util/timers.js'
 import { Fold, type StateAt } from './fold.js'
-import type { ScanLogOptions } from './options.js'
+import type { View } from './options.js'
 import { SaveSchedule } from './save-schedule.js'
 import type { ViewStorage } from './storage.js'
 
@@ -25,24 +25,20 @@ type Output<State> = Subscriber<StateAt<State> | undefined>
  */
 export class ScanRun<T, State> {
   readonly #wal: WalBase<T>
-  readonly #options: ScanLogOptions<T, State>
+  readonly #view: View<T, State>
   readonly #storage: ViewStorage<T, State>
   readonly #output: Output<State>
   readonly #saves: SaveSchedule<T, State>
   readonly #stopped = new AbortController()
   #fold: Fold<T, State> | undefined
+  #hasFailed = false
 
-  constructor(
-    wal: WalBase<T>,
-    options: ScanLogOptions<T, State>,
-    storage: ViewStorage<T, State>,
-    output: Output<State>,
-  ) {
+  constructor(wal: WalBase<T>, view: View<T, State>, storage: ViewStorage<T, State>, output: Output<State>) {
     this.#wal = wal
-    this.#options = options
+    this.#view = view
     this.#storage = storage
     this.#output = output
-    this.#saves = new SaveSchedule(wal, options, storage, error => this.#fail(error))
+    this.#saves = new SaveSchedule(wal, view, storage, error => this.#fail(error))
     output.add(() => this.#stop())
   }
 
@@ -55,6 +51,8 @@ export class ScanRun<T, State> {
       await nextTurn() // retry() must not block the event loop if the error needs no I/O.
     }
     await this.#saves.saving
+    if (this.#hasFailed) this.#storage.hold.watch()
+    else this.#storage.hold.unwatch()
     this.#output.complete()
   }
 
@@ -62,16 +60,16 @@ export class ScanRun<T, State> {
     const snapshot = await this.#storage.load()
 
     this.#failAtTruncation(snapshot.position)
-    const fold = new Fold(this.#wal, this.#options, snapshot, this.#stopped.signal)
+    const fold = new Fold(this.#wal, this.#view, snapshot, this.#stopped.signal)
     this.#fold = fold
     const first = await fold.catchUp()
 
     this.#stopped.signal.throwIfAborted()
-    // Without a hold, only the first state tells a program that its entries are saved, and may be deleted.
-    const mayPostpone = this.#options.hold !== undefined
+    const mayPostpone = this.#view.mayStartUnsaved
     if (!this.#storage.isSavedAt(first.index)) await this.#storage.save(first, { mayPostpone })
 
     this.#stopped.signal.throwIfAborted()
+    this.#storage.hold.watch()
     this.#saves.start()
     this.#publish(first)
     while (await fold.waitForEntries()) {
@@ -82,11 +80,10 @@ export class ScanRun<T, State> {
     }
   }
 
-  /** Logs the error, because retry() hides it, and one from `evolve` does not name its entry. */
   #fail(error: unknown): void {
     if (!this.#stopped.signal.aborted && !isClosing(this.#wal)) {
-      const fields = { path: this.#options.snapshots.directory, index: this.#fold?.evolvingIndex, error }
-      internalsOf(this.#wal)!.logger?.error(fields, 'view failed')
+      this.#hasFailed = true
+      this.#storage.logFailure(error, this.#fold?.evolvingIndex)
     }
     this.#output.error(error)
   }
@@ -113,6 +110,7 @@ export class ScanRun<T, State> {
 
     const unsubscribe = log.onTailTruncation((_, { lastIndex }) => {
       const error = truncatedAfter(lastIndex)
+      this.#hasFailed = true
       this.#stop(error)
       // The subscribers must not run in the middle of the truncation.
       queueMicrotask(() => this.#output.error(error))

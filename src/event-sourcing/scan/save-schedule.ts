@@ -3,17 +3,15 @@ import { isClosing } from '../../core/status.js'
 import type { WalBase } from '../../core/types/log.js'
 import { LONGEST_TIMEOUT_MS } from '../../util/clock.js'
 import type { StateAt } from './fold.js'
-import type { ScanLogOptions } from './options.js'
+import type { View } from './options.js'
 import type { ViewStorage } from './storage.js'
-
-const DEFAULT_SAVE_INTERVAL_MS = 10_000
 
 /** Decides when a view that follows its log is saved: after each interval, and at once if the log is full. */
 export class SaveSchedule<T, State> {
   /** The save in progress. It never rejects. */
   saving: Promise<void> | undefined
   readonly #wal: WalBase<T>
-  readonly #options: ScanLogOptions<T, State>
+  readonly #view: View<T, State>
   readonly #storage: ViewStorage<T, State>
   readonly #onError: (error: unknown) => void
   #latest: StateAt<State> | undefined
@@ -22,18 +20,18 @@ export class SaveSchedule<T, State> {
 
   constructor(
     wal: WalBase<T>,
-    options: ScanLogOptions<T, State>,
+    view: View<T, State>,
     storage: ViewStorage<T, State>,
     onError: (error: unknown) => void,
   ) {
     this.#wal = wal
-    this.#options = options
+    this.#view = view
     this.#storage = storage
     this.#onError = onError
   }
 
   start(): void {
-    if (this.#options.hold) this.#wal.on('pause', this.#saveIfNeeded)
+    this.#wal.on('pause', this.#saveIfNeeded)
     this.#startInterval()
   }
 
@@ -50,14 +48,13 @@ export class SaveSchedule<T, State> {
   }
 
   #startInterval(): void {
-    const { saveIntervalMs = DEFAULT_SAVE_INTERVAL_MS } = this.#options
     const onElapsed = () => {
       this.#phase = 'due'
       this.#saveIfNeeded()
     }
     this.#phase = 'waiting'
     this.#interval?.unsubscribe()
-    this.#interval = timer(Math.min(saveIntervalMs, LONGEST_TIMEOUT_MS)).subscribe(onElapsed)
+    this.#interval = timer(Math.min(this.#view.saveIntervalMs, LONGEST_TIMEOUT_MS)).subscribe(onElapsed)
   }
 
   readonly #saveIfNeeded = (): void => {
@@ -70,8 +67,7 @@ export class SaveSchedule<T, State> {
     if (this.#phase === 'stopped' || isClosing(this.#wal)) return false
     // So an idle view saves once more, which removes erased data from its directory.
     if (this.#phase === 'due') return !this.#storage.isSavedOnlyAt(index)
-    const mayBlockWrites = this.#options.hold !== undefined && this.#wal.status === 'paused'
-    return mayBlockWrites && !this.#storage.isSavedAt(index)
+    return this.#wal.status === 'paused' && !this.#storage.isSavedAt(index)
   }
 
   #onSaved(index: number): void {

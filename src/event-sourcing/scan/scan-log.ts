@@ -3,21 +3,23 @@ import { logClosed } from '../../core/errors.js'
 import { isClosing } from '../../core/status.js'
 import type { WalBase } from '../../core/types/log.js'
 import type { StateAt } from './fold.js'
-import { checkScanArguments, claimResources, type ScanLogOptions } from './options.js'
+import { resolveView, type ScanLogOptions, type View } from './options.js'
 import { ScanRun } from './run.js'
 import { ViewStorage } from './storage.js'
 
 /**
  * Like `scan()` over a log, but it resumes from a snapshot, so each entry counts once across restarts and crashes.
  *
+ * - On a writer, its snapshots are in `snapshots/<name>/` of the log, and backups include them. The consumer `name` holds
+ *   the entries after them, so use that name for nothing else.
  * - It runs while it has a subscriber. Subscribers share one state, and must not modify it.
  * - A subscriber's first state includes every entry that was committed before it subscribed, so
  *   `firstValueFrom(view.pipe(map(read)))` is a query. Without another subscriber, each query loads the snapshot.
  * - It emits the state each time it has caught up: not for each entry, and never inside an atomic batch. If `evolve`
  *   changes the state in place, use `map()` to copy from it before an operator compares, keeps or delays it.
  * - It saves before it first emits, and then at the interval. It does not save when it stops, and deletes no entry.
- * - A full disk postpones the saves of a running view. A view that has a snapshot and a `hold` also starts without
- *   saving, so only the hold tells which entries may be deleted.
+ * - A full disk postpones the saves of a running view. With `retention` or `moveHold`, a view that has a snapshot also
+ *   starts without saving, so only its hold tells which entries may be deleted.
  * - Closing the log ends it like `observe()`: a view that is behind, or has not started, fails with `WAL_CLOSED`.
  *   A subscription to a closed log completes without a state, so that `retry()` ends.
  *
@@ -25,13 +27,11 @@ import { ViewStorage } from './storage.js'
  * at `truncateAfter()`, `WAL_CONSUMER_ACTIVE` if the hold is running, and a TypeError if `evolve` returns a promise or
  * nothing. `retry()` then loads the snapshot again.
  *
- * @throws `WAL_INVALID_OPTION`, also if retention would not wait for `hold`, or if an earlier call on this log was given
- * the same snapshots or hold. A TypeError for a shared log.
+ * @throws `WAL_INVALID_OPTION`, also if the log has `retention` and `holdForConsumers` does not list `name`, or if an earlier
+ * call on this log was given that name. A TypeError for a shared log.
  */
-export function scanLog<T, State>(wal: WalBase<T>, options: ScanLogOptions<T, State>): Observable<State> {
-  checkScanArguments(wal, options)
-  claimResources(wal, options)
-  const states = shareRuns(wal, { ...options })
+export function scanLog<T, State>(wal: WalBase<T>, name: string, options: ScanLogOptions<T, State>): Observable<State> {
+  const states = shareRuns(wal, resolveView(wal, name, options))
 
   return defer(() => {
     if (isClosing(wal)) return EMPTY
@@ -46,12 +46,12 @@ export function scanLog<T, State>(wal: WalBase<T>, options: ScanLogOptions<T, St
 }
 
 /** The first subscriber starts a run, and the last one stops it. One that joins gets the latest state, if that is still valid. */
-function shareRuns<T, State>(wal: WalBase<T>, options: ScanLogOptions<T, State>): Observable<StateAt<State>> {
-  const storage = new ViewStorage(wal, options)
+function shareRuns<T, State>(wal: WalBase<T>, view: View<T, State>): Observable<StateAt<State>> {
+  const storage = new ViewStorage(wal, view)
   let lastRun = Promise.resolve()
 
   const runs = new Observable<StateAt<State> | undefined>(output => {
-    const next = new ScanRun(wal, options, storage, output)
+    const next = new ScanRun(wal, view, storage, output)
     // unsubscribe() cannot be awaited, so a run waits for the last save of its predecessor.
     lastRun = lastRun.then(() => next.run())
   })

@@ -5,7 +5,8 @@ import { isClosing } from '../../core/status.js'
 import type { WalBase } from '../../core/types/log.js'
 import type { Snapshot } from '../snapshots/store.js'
 import type { StateAt } from './fold.js'
-import type { ScanLogOptions } from './options.js'
+import { ViewHold } from './hold.js'
+import type { View } from './options.js'
 
 /**
  * The snapshots and the hold of one view, which outlast its runs. A save has three steps:
@@ -18,31 +19,34 @@ import type { ScanLogOptions } from './options.js'
  * process that died before the fsync.
  */
 export class ViewStorage<T, State> {
+  readonly hold: ViewHold<T, State>
   readonly #wal: WalBase<T>
-  readonly #options: ScanLogOptions<T, State>
+  readonly #view: View<T, State>
   /** The last save, if it has completed every step, and the index of the oldest snapshot that it has kept. */
   #saved: { index: number; path: string; oldestIndex: number } | undefined
+  /** The failure that was logged since that save. */
+  #logged: string | undefined
 
-  constructor(wal: WalBase<T>, options: ScanLogOptions<T, State>) {
+  constructor(wal: WalBase<T>, view: View<T, State>) {
     this.#wal = wal
-    this.#options = options
+    this.#view = view
+    this.hold = new ViewHold(wal, view)
   }
 
   async load(): Promise<Snapshot<State>> {
-    this.#refuseRunningHold()
-    const snapshot = (await this.#options.snapshots.load(this.#wal)) ?? (await this.#create())
+    this.hold.refuseReader()
+    const snapshot = (await this.#view.snapshots.load(this.#wal)) ?? (await this.#create())
     if (snapshot.path !== this.#saved?.path) this.#saved = undefined
 
     // After damage to the newest snapshot, or with a new revision, the view needs entries that its hold has released.
-    const isHoldAhead = this.#holdInfos().some(({ checkpointIndex }) => checkpointIndex > snapshot.index)
-    if (isHoldAhead && !isClosing(this.#wal)) await this.#moveHold(snapshot.position)
+    if (this.hold.isAfter(snapshot.index) && !isClosing(this.#wal)) await this.hold.move(snapshot.position)
     return snapshot
   }
 
   /** Loads the initial state back, so that a first start works on a decoded copy, like every later one. */
   async #create(): Promise<Snapshot<State>> {
     const wal = this.#wal
-    const { snapshots, initial } = this.#options
+    const { snapshots, initial } = this.#view
     const state = refusePromise('initial', initial())
     if (state === undefined) throw refusedResult('initial() returned no state. For an empty object, write () => ({})')
 
@@ -71,20 +75,29 @@ export class ViewStorage<T, State> {
    */
   async save({ state, index }: StateAt<State>, { mayPostpone = true } = {}): Promise<void> {
     const wal = this.#wal
-    const { snapshots } = this.#options
+    const { snapshots } = this.#view
     this.#saved = undefined
     try {
       const { position, path, retainFrom } = await this.#write(async () => {
         const saved = await snapshots.save(wal, index, state)
         return { ...saved, ...(await snapshots.prune(wal)) }
       })
-      await this.#moveHold(position)
+      await this.hold.move(position)
       this.#saved = { index, path, oldestIndex: retainFrom - 1 }
+      this.#logged = undefined
     } catch (error) {
       if (isClosing(wal)) return
       if (!(mayPostpone && error instanceof WalError && error.code === 'WAL_NO_SPACE')) throw error
       internalsOf(wal)!.logger?.warn({ path: snapshots.directory, error }, 'no space left, snapshot postponed')
     }
+  }
+
+  /** retry() hides an error, and one from `evolve` does not name its entry. Its repetitions are not logged. */
+  logFailure(error: unknown, index: number | undefined): void {
+    const failure = `${index} ${(error as WalError | undefined)?.code}`
+    const fields = { log: this.#wal.directory, view: this.#view.name, index, error }
+    if (failure !== this.#logged) internalsOf(this.#wal)!.logger?.error(fields, 'view failed')
+    this.#logged = failure
   }
 
   /** No write starts once the log is closing, and close() waits for one that has started. */
@@ -94,23 +107,5 @@ export class ViewStorage<T, State> {
     const writing = write()
     internalsOf(wal)!.consumers.endAfter(writing)
     return writing
-  }
-
-  async #moveHold(position: string): Promise<void> {
-    const { hold } = this.#options
-    this.#refuseRunningHold()
-    await hold?.seek({ position })
-  }
-
-  #refuseRunningHold(): void {
-    const running = this.#holdInfos().find(({ active }) => active)
-    if (running === undefined) return
-    const message = `scanLog() cannot move the hold '${running.name}', because its reader would skip entries. Give the view a consumer of its own.`
-    throw new WalError('WAL_CONSUMER_ACTIVE', message)
-  }
-
-  #holdInfos() {
-    const { hold } = this.#options
-    return hold === undefined ? [] : this.#wal.consumers().filter(({ name }) => name === hold.name)
   }
 }

@@ -1,11 +1,11 @@
-import { rmSync } from 'node:fs'
+import { existsSync, mkdirSync, readdirSync, rmSync, statSync, symlinkSync } from 'node:fs'
 import { pipeline } from 'node:stream/promises'
 import { firstValueFrom, lastValueFrom, map, type Observable, retry, tap } from 'rxjs'
 import { expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
 import { repairWal } from '../../../src/extensions/admin/index.js'
 import { shareWal } from '../../../src/extensions/shared/index.js'
-import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { json, openWal, snapshotStore } from '../../../src/index.js'
+import { openMemoryWal, SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { followWal, health, json, openWal, snapshotStore } from '../../../src/index.js'
 import { type ScanLogOptions, scanLog } from '../../../src/rxjs.js'
 import { systemClock } from '../../../src/util/clock.js'
 import { deferred } from '../../../src/util/waiters.js'
@@ -27,11 +27,17 @@ async function setUp(logOptions = {}) {
   const fileSystem = new SimulatedFileSystem()
   const wal = await openWal('/log', { encoding: json<Sale>(), fileSystem, logger: fakeLogger().logger, ...logOptions })
   onTestFinished(() => wal.close())
-  const snapshots = snapshotStore<Total>('/snapshots', { fileSystem })
+  const snapshots = snapshotStore<Total>('/log/snapshots/total', { fileSystem })
   const empty = { cents: 0 }
   const scan = (options: Partial<ScanLogOptions<Sale, Total>> = {}) =>
-    scanLog(wal, { snapshots, initial: () => empty, evolve: add, saveIntervalMs: 3_600_000, ...options })
+    scanLog(wal, 'total', { initial: () => empty, evolve: add, saveIntervalMs: 3_600_000, ...options })
   return { wal, snapshots, scan, fileSystem }
+}
+
+/** scanLog() creates its own store and consumer, so a spy needs their class. */
+function classOf<Instance>(instance: Instance): Instance {
+  onTestFinished(() => void vi.restoreAllMocks())
+  return Object.getPrototypeOf(instance)
 }
 
 /** Returns the function that advances the monotonic clock. */
@@ -65,7 +71,7 @@ test('counts each entry once when it retries an evolve() that has failed halfway
   await wal.appendBatch(sales(5))
   const evolve = vi.fn(add).mockImplementationOnce((total, sale) => {
     add(total, sale)
-    vi.spyOn(snapshots, 'save').mockRejectedValueOnce(new Error('disk'))
+    vi.spyOn(classOf(snapshots), 'save').mockRejectedValueOnce(new Error('disk'))
     throw new Error('halfway')
   })
   scan({ evolve }).pipe(retry(2)).subscribe()
@@ -86,36 +92,33 @@ test('releases a full log after a crash between the save and the seek, and never
   const writing = pipeline(sales(1000), wal.writable())
   await until(() => wal.status === 'paused')
   await snapshots.save(wal, wal.committedIndex, { cents: wal.committedIndex })
-  const view = scan({ hold: wal.consumer('total') })
+  const view = scan()
   await Promise.race([writing, lastValueFrom(view)])
   expect(await centsOf(view)).toBe(1000)
 })
 
-test('refuses a log with retention if it has no hold', async () => {
-  const { scan } = await setUp(BOUNDED)
-  expect(() => scan()).toThrow("needs 'hold'")
+test.each([
+  { holdForConsumers: true },
+  { holdForConsumers: false },
+  { holdForConsumers: ['other'] },
+  { whenFull: 'drop-oldest' },
+])('refuses a hold with %o', async change => {
+  const { scan } = await setUp({ retention: { ...BOUNDED.retention, ...change } })
+  expect(() => scan()).toThrow(/wait for 'total'.*must list its name/)
 })
-
-test.each([{ holdForConsumers: false }, { holdForConsumers: ['other'] }, { whenFull: 'drop-oldest' }])(
-  'refuses a hold with %o',
-  async change => {
-    const { wal, scan } = await setUp({ retention: { ...BOUNDED.retention, ...change } })
-    expect(() => scan({ hold: wal.consumer('total') })).toThrow(/wait for 'total'.*must list its name/)
-  },
-)
 
 test('does not move a consumer that is running', async () => {
   const { wal, scan } = await setUp()
   const hold = wal.consumer('total')
   void hold.run(() => {})
-  await expect(centsOf(scan({ hold }))).rejects.toMatchObject({ code: 'WAL_CONSUMER_ACTIVE' })
+  await expect(centsOf(scan())).rejects.toMatchObject({ code: 'WAL_CONSUMER_ACTIVE' })
 })
 
 test('runs beside another consumer that is running', async () => {
   const { wal, scan } = await setUp(BOUNDED)
   void wal.consumer('uplink').run(() => {})
   await wal.appendBatch(sales(5))
-  expect(await centsOf(scan({ hold: wal.consumer('total') }))).toBe(5)
+  expect(await centsOf(scan())).toBe(5)
 })
 
 test('saves once for each interval, however many commits it has', async () => {
@@ -123,11 +126,11 @@ test('saves once for each interval, however many commits it has', async () => {
   // The timers of RxJS use these.
   vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] })
   onTestFinished(() => void vi.useRealTimers())
-  const view = scan({ hold: wal.consumer('total'), saveIntervalMs: 1000 })
+  const view = scan({ saveIntervalMs: 1000 })
   const running = view.subscribe()
   await centsOf(view)
 
-  const save = vi.spyOn(snapshots, 'save')
+  const save = vi.spyOn(classOf(snapshots), 'save')
   for (let interval = 0; interval < 3; interval++) {
     for (const sale of sales(3)) await wal.append(sale).then(() => centsOf(view))
     vi.advanceTimersByTime(1000)
@@ -142,10 +145,10 @@ test('has moved the hold before its first answer, and saves nothing for a second
   const { wal, snapshots, scan } = await setUp({ ...BOUNDED, startIndex: 100 })
   await wal.appendBatch(sales(5))
   const hold = wal.consumer('total')
-  const view = scan({ hold })
+  const view = scan()
   await centsOf(view)
   expect(hold.checkpointIndex).toBe(104)
-  const save = vi.spyOn(snapshots, 'save')
+  const save = vi.spyOn(classOf(snapshots), 'save')
   expect(await centsOf(view)).toBe(5)
   expect(save).not.toHaveBeenCalled()
 })
@@ -160,8 +163,8 @@ test('replaces the older snapshot when the log is idle', async () => {
 test('waits for the save of an earlier subscription, and fails if the log closes meanwhile', async () => {
   const { wal, scan } = await setUp()
   const gate = deferred<void>()
-  const seek = vi.fn(() => gate.promise)
-  const view = scan({ hold: { name: 'total', seek } })
+  const seek = vi.spyOn(classOf(wal.consumer('total')), 'seek').mockReturnValue(gate.promise)
+  const view = scan()
   const first = view.subscribe()
   await until(() => seek.mock.calls.length > 0)
   first.unsubscribe()
@@ -178,21 +181,20 @@ test('emits its state if close() cuts its first save short', async () => {
   const { wal, scan } = await setUp()
   await wal.appendBatch(sales(3))
   const seek = () => wal.close().then(() => Promise.reject(new Error('closed')))
-  expect(await lastValueFrom(scan({ hold: { name: 'total', seek } }))).toEqual({ cents: 3 })
+  vi.spyOn(classOf(wal.consumer('total')), 'seek').mockImplementation(seek)
+  expect(await lastValueFrom(scan())).toEqual({ cents: 3 })
 })
 
-test('refuses a second view with the same snapshots or the same hold', async () => {
-  const { wal, scan, fileSystem } = await setUp()
-  await centsOf(scan({ hold: wal.consumer('total') }))
-  expect(() => scan()).toThrow('uses the snapshots')
-  const snapshots = snapshotStore<Total>('/other', { fileSystem })
-  expect(() => scan({ snapshots, hold: wal.consumer('total') })).toThrow('uses the hold')
+test.each(['total', 'Total', '../total', '.', ''])('refuses a second view with the name %j', async name => {
+  const { wal, scan } = await setUp()
+  await centsOf(scan())
+  expect(() => scanLog(wal, name, { initial: () => 0, evolve: count => count })).toThrow('name')
 })
 
 test('drops the entries that truncateAfter() has removed', async () => {
   const { wal, scan } = await setUp()
   await wal.appendBatch(sales(5))
-  const view = scan({ hold: wal.consumer('total') })
+  const view = scan()
   view.pipe(retry(1)).subscribe()
   await wal.waitForProcessed('total', 5)
   await wal.truncateAfter(2)
@@ -212,7 +214,7 @@ test('gives a late subscriber no state from before its subscription', async () =
 test('answers if the log is truncated while the snapshot is being loaded', async () => {
   const { wal, snapshots, scan } = await setUp()
   await wal.appendBatch(sales(5))
-  vi.spyOn(snapshots, 'load').mockImplementationOnce(() => wal.truncateAfter(2).then(() => undefined))
+  vi.spyOn(classOf(snapshots), 'load').mockImplementationOnce(() => wal.truncateAfter(2).then(() => undefined))
   expect(await centsOf(scan())).toBe(2)
 })
 
@@ -230,7 +232,7 @@ test('yields inside a chunk, and shows no save or new subscriber a part of its b
   const { wal, snapshots, scan } = await setUp()
   const seen = new Set<number>()
   const save = snapshots.save.bind(snapshots)
-  vi.spyOn(snapshots, 'save').mockImplementation((log, at, total) => {
+  vi.spyOn(classOf(snapshots), 'save').mockImplementation((log, at, total) => {
     seen.add(total.cents)
     return save(log, at, total)
   })
@@ -238,7 +240,6 @@ test('yields inside a chunk, and shows no save or new subscriber a part of its b
   const passTime = stopClock()
   let centsInNextTurn = 0
   const view = scan({
-    hold: wal.consumer('total'),
     saveIntervalMs: 1,
     evolve(total, sale, { index }): Total {
       passTime(1)
@@ -271,7 +272,8 @@ test('does not yield inside a chunk while evolve() takes no time', async () => {
 test('leaves a state unchanged until the code that has awaited it resumes', async () => {
   const { wal, scan } = await setUp()
   const seek = async () => void (await wal.appendBatch(Array(1000).fill({ cents: 1 })))
-  const view = scan({ hold: { name: 'total', seek } })
+  vi.spyOn(classOf(wal.consumer('total')), 'seek').mockImplementation(seek)
+  const view = scan()
   const running = view.subscribe()
   const total = await firstValueFrom(view)
   for (let depth = 0; depth < 100; depth++) await Promise.resolve()
@@ -307,7 +309,7 @@ test('moves the hold back before it catches up from an older snapshot', async ()
     heldAt.add(hold.checkpointIndex)
     return add(total, sale)
   }
-  expect(await centsOf(scan({ hold, evolve }))).toBe(5)
+  expect(await centsOf(scan({ evolve }))).toBe(5)
   expect([...heldAt]).toEqual([2])
   expect(hold.checkpointIndex).toBe(5)
 })
@@ -332,8 +334,7 @@ test('reaches the end of a log whose last entry is lost, but only with skipGaps'
   await wal.truncateAfter(2)
 
   const query = (skipGaps: boolean) => {
-    const snapshots = snapshotStore<Total>(`/skips-${skipGaps}`, { fileSystem })
-    return centsOf(scanLog(wal, { initial: () => ({ cents: 0 }), evolve: add, snapshots, skipGaps }))
+    return centsOf(scanLog(wal, `skips-${skipGaps}`, { initial: () => ({ cents: 0 }), evolve: add, skipGaps }))
   }
   await expect(query(false)).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
   expect(await query(true)).toBe(1)
@@ -342,7 +343,7 @@ test('reaches the end of a log whose last entry is lost, but only with skipGaps'
 test('answers while an import keeps the log full', async () => {
   const { wal, scan } = await setUp(BOUNDED)
   const importing = pipeline(sales(3000), wal.writable())
-  const view = scan({ hold: wal.consumer('total') })
+  const view = scan()
   view.subscribe()
   expect(await centsOf(view)).toBeLessThan(3000)
   await importing
@@ -354,7 +355,7 @@ test.each([0, 1, 2, 3, 5, 8, 13, 21])(
   async count => {
     const { wal, scan, fileSystem } = await setUp(BOUNDED)
     fileSystem.slow = () => turns(1)
-    const ending = lastValueFrom(scan({ hold: wal.consumer('total') })).catch(error => error.code)
+    const ending = lastValueFrom(scan()).catch(error => error.code)
     for (const sale of sales(count)) await wal.append(sale)
     await wal.close()
     expect([{ cents: count }, 'WAL_CLOSED']).toContainEqual(await ending)
@@ -382,7 +383,7 @@ test.each([
 test('refuses a running hold even if it has nothing to save', async () => {
   const { wal, scan } = await setUp()
   const hold = wal.consumer('total')
-  const view = scan({ hold })
+  const view = scan()
   await centsOf(view)
   void hold.run(() => {})
   await expect(centsOf(view)).rejects.toMatchObject({ code: 'WAL_CONSUMER_ACTIVE' })
@@ -392,8 +393,8 @@ test.runIf(CAN_SHARE)('refuses a shared log', async () => {
   const directory = tempDirectory('scan')
   onTestFinished(() => rmSync(directory, { recursive: true }))
   await using shared = await shareWal(`${directory}/log`, { encoding: json<Sale>() })
-  const options = { initial: () => ({ cents: 0 }), evolve: add, snapshots: snapshotStore<Total>(`${directory}/view`) }
-  expect(() => scanLog(shared as never, options)).toThrow('#a-view-of-a-shared-log')
+  const options = { initial: () => ({ cents: 0 }), evolve: add }
+  expect(() => scanLog(shared as never, 'total', options)).toThrow('#a-view-of-a-shared-log')
 })
 
 test('prunes after a save that close() has overtaken, so that short runs leave only two snapshots', async () => {
@@ -401,26 +402,27 @@ test('prunes after a save that close() has overtaken, so that short runs leave o
   await wal.appendBatch(sales(3))
   for (const cents of [1, 2]) await snapshots.save(wal, cents, { cents })
   const save = snapshots.save.bind(snapshots)
-  vi.spyOn(snapshots, 'save').mockImplementation((...args) => save(...args).finally(() => void wal.close()))
+  vi.spyOn(classOf(snapshots), 'save').mockImplementation((...args) => save(...args).finally(() => void wal.close()))
   await lastValueFrom(scan())
-  expect(fileSystem.listSync('/snapshots')).toHaveLength(2)
+  expect(fileSystem.listSync(snapshots.directory)).toHaveLength(2)
 })
 
 test('gives evolve() payloads that it may keep and change', async () => {
   const fileSystem = new SimulatedFileSystem()
   await using wal = await openWal('/log', { fileSystem })
   await wal.appendBatch([Buffer.of(1), Buffer.of(2)])
-  const snapshots = snapshotStore<Buffer | null>('/view', { fileSystem })
-  const last = await firstValueFrom(scanLog(wal, { initial: () => null, evolve: (_, data) => data, snapshots }))
+  const last = await firstValueFrom(
+    scanLog(wal, 'last', { initial: (): Buffer | null => null, evolve: (_, data) => data }),
+  )
   expect(last!.buffer.byteLength).toBe(1)
 })
 
-test('logs the entry at which evolve() fails', async () => {
+test('logs the entry at which evolve() fails, and not again at each retry', async () => {
   const error = vi.fn()
   const { wal, scan } = await setUp({ logger: { ...fakeLogger().logger, error } })
   await wal.appendBatch([{ cents: 1 }, null as never])
-  await expect(centsOf(scan())).rejects.toThrow(TypeError)
-  expect(error.mock.calls).toMatchObject([[{ index: 2 }, 'view failed']])
+  await expect(centsOf(scan().pipe(retry(3)))).rejects.toThrow(TypeError)
+  expect(error.mock.calls).toMatchObject([[{ view: 'total', index: 2 }, 'view failed']])
 })
 
 test('answers on a full disk, and moves its hold only once there is space', async () => {
@@ -429,7 +431,7 @@ test('answers on a full disk, and moves its hold only once there is space', asyn
   await wal.appendBatch(sales(5))
   fileSystem.capacityBytes = fileSystem.usedBytes
   const hold = wal.consumer('total')
-  const view = scan({ hold, saveIntervalMs: 1 })
+  const view = scan({ saveIntervalMs: 1 })
   view.subscribe()
   expect([await centsOf(view), hold.checkpointIndex]).toEqual([5, 0])
   fileSystem.capacityBytes = Infinity
@@ -438,7 +440,7 @@ test('answers on a full disk, and moves its hold only once there is space', asyn
 
 test.each([0, 3, 8, 21, 34])('writes nothing after a close() that follows its start by %i turns', async count => {
   const { wal, scan, fileSystem } = await setUp()
-  fileSystem.slow = ({ path }) => (path.startsWith('/snapshots') ? turns(2) : undefined)
+  fileSystem.slow = ({ path }) => (path.startsWith('/log/snapshots') ? turns(2) : undefined)
   const running = scan().subscribe()
   await turns(count)
   running.unsubscribe()
@@ -448,14 +450,13 @@ test.each([0, 3, 8, 21, 34])('writes nothing after a close() that follows its st
   expect(fileSystem.operations).toBe(operations)
 })
 
-test('takes the type of its state from the store, and not from an empty Map', async () => {
-  const { wal, fileSystem } = await setUp()
-  const snapshots = snapshotStore<Map<string, number>>('/view', { fileSystem })
-  const view = scanLog(wal, { initial: () => new Map(), evolve: state => state, snapshots })
+test('takes the type of its state from initial(), and runs on a log in memory', async () => {
+  await using wal = await openMemoryWal()
+  const view = scanLog(wal, 'map', { initial: () => new Map<string, number>(), evolve: state => state })
   expectTypeOf((await firstValueFrom(view)).get('tea')).toEqualTypeOf<number | undefined>()
 })
 
-test('without a hold, keeps running on a full disk, but does not start without saving', async () => {
+test('without retention, keeps running on a full disk, but does not start without saving', async () => {
   const warn = vi.fn()
   const { wal, scan, fileSystem } = await setUp({ logger: { ...fakeLogger().logger, warn } })
   const view = scan({ saveIntervalMs: 1 })
@@ -479,12 +480,79 @@ test.each([new Date(0), new Book(), { toJSON: () => 1 }])(
   async value => {
     const { wal, fileSystem } = await setUp()
     const initial = () => ({ all: [value] })
-    const store = (directory: string, encoding = json()) => snapshotStore(directory, { fileSystem, encoding })
-    const query = (snapshots = store('/bare')) =>
-      firstValueFrom(scanLog(wal, { initial, evolve: state => state, snapshots }))
+    const query = (name: string, encoding = json()) =>
+      firstValueFrom(scanLog<Sale, unknown>(wal, name, { initial, evolve: state => state, encoding }))
 
-    await expect(query()).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY' })
-    await query(store('/upcast', json({ upcast: initial })))
-    await store('/no-view').save(wal, 0, initial())
+    await expect(query('bare')).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY' })
+    await query('upcast', json({ upcast: initial }))
+    await snapshotStore('/no-view', { fileSystem, encoding: json() }).save(wal, 0, initial())
   },
 )
+
+test.each([
+  ['is only queried', true],
+  ['waits for a long interval', true],
+  ['has failed', false],
+])('sets health() of a view that %s to %s', async (kind, ok) => {
+  const { wal, scan } = await setUp()
+  const passTime = stopClock()
+  const view = scan()
+  if (kind !== 'is only queried') view.subscribe({ error() {} })
+  await centsOf(view)
+  await wal.append(kind === 'has failed' ? (null as never) : { cents: 1 })
+  await turns(20)
+  health(wal)
+  passTime(kind === 'waits for a long interval' ? 3_600_000 : 9_000_000)
+  expect(health(wal).ok).toBe(ok)
+})
+
+test('makes compact() wait for its next save', async () => {
+  const { wal, scan } = await setUp()
+  const view = scan()
+  await wal.append({ cents: 1 }, { key: 'a' })
+  await wal.deleteKey('a', { cents: 0 })
+  expect(await wal.compact()).toMatchObject({ erasedEntries: 0, heldBy: ["consumer 'total'"] })
+  await centsOf(view)
+  expect(await wal.compact()).toMatchObject({ erasedEntries: 1, heldBy: [] })
+})
+
+test.each(['delete', 'start', 'end'] as const)('keeps its total after a "%s" of its consumer', async change => {
+  const { wal, scan } = await setUp(BOUNDED)
+  const view = scan()
+  await wal.appendBatch(sales(2))
+  await centsOf(view)
+  await wal.appendBatch(sales(3))
+  await (change === 'delete' ? wal.deleteConsumer('total') : wal.consumer('total').seek(change))
+  expect(await centsOf(view)).toBe(5)
+  expect(wal.consumers()).toMatchObject([{ checkpointIndex: 5 }])
+})
+
+test('needs a directory on a follower, and takes none on a writer', async () => {
+  const { wal, scan, fileSystem } = await setUp()
+  await wal.appendBatch(sales(2))
+  await using follower = await followWal('/log', { encoding: json<Sale>(), fileSystem })
+  await follower.catchUp()
+  const options = { initial: () => ({ cents: 0 }), evolve: add, encoding: json<Total>(), moveHold: vi.fn() }
+  expect(() => scan({ directory: '/views' })).toThrow("takes no 'directory'")
+  expect(() => scanLog(follower, 'total', options)).toThrow("needs a 'directory'")
+  expect(await centsOf(scanLog(follower, 'total', { ...options, directory: '/views' }))).toBe(2)
+  expect(options.moveHold).toHaveBeenLastCalledWith(await wal.entryId(2))
+})
+
+test.skipIf(process.platform === 'win32')("uses the log's fileMode, and writes only into its directory", async () => {
+  const directory = tempDirectory('scan')
+  const wal = await openWal(directory, { encoding: json<Sale>(), fileMode: 0o640, logger: fakeLogger().logger })
+  const scan = (name: string) => scanLog(wal, name, { initial: () => ({ cents: 0 }), evolve: add })
+  await centsOf(scan('total'))
+  const own = `${directory}/snapshots/total`
+  expect([own, `${own}/${readdirSync(own)[0]}`].map(path => statSync(path).mode & 0o777)).toEqual([0o750, 0o640])
+  symlinkSync(own, `${directory}/snapshots/linked`)
+  expect(() => scan('linked')).toThrow('ELOOP')
+
+  rmSync(directory, { recursive: true })
+  mkdirSync(directory)
+  await expect(centsOf(scan('late'))).rejects.toMatchObject({ code: 'WAL_FAILED' })
+  expect(existsSync(`${directory}/snapshots`)).toBe(false)
+  await wal.close().catch(() => undefined)
+  rmSync(directory, { recursive: true })
+})
