@@ -18,7 +18,7 @@ beforeEach(async () => {
   fileSystem = new SimulatedFileSystem()
   await using wal = await openShop()
   for (const quantity of [1, 10, 100, 1000]) await wal.append(quantity)
-  await snapshotStore('/shop/totals', { revision: 1, fileSystem }).save(wal, 3, new Map([['tea', 111]]))
+  await snapshotStore('/shop/log/snapshots/totals', { revision: 1, fileSystem }).save(wal, 3, new Map([['tea', 111]]))
   await wal.truncateBefore(3)
 })
 
@@ -35,25 +35,25 @@ async function runScriptOf(heading: string): Promise<void> {
   fileSystem = fileSystem.crash({ seed: 1 })
 }
 
-async function teaSold(directory: string, revision: number): Promise<number> {
+async function teaSold(name: string, revision: number): Promise<number> {
   await using wal = await openShop()
-  const view = scanLog(wal, {
-    initial: () => new Map(),
+  const view = scanLog(wal, name, {
+    initial: () => new Map<string, { sold: number }>(),
     evolve: (state, quantity) => state.set('tea', { sold: (state.get('tea')?.sold ?? 0) + quantity }),
-    snapshots: snapshotStore<Map<string, { sold: number }>>(directory, { revision, fileSystem }),
+    revision,
   })
   return (await firstValueFrom(view)).get('tea')!.sold
 }
 
 it('adds a view that counts the entries that are left, and only once', async () => {
-  await expect(teaSold('/shop/largest-orders', 1)).rejects.toThrow(`${guide}#adding-a-view-later`)
+  await expect(teaSold('largest-orders', 1)).rejects.toThrow(`${guide}#adding-a-view-later`)
   await runScriptOf('Adding a view later')
-  expect(await teaSold('/shop/largest-orders', 1)).toBe(1100)
+  expect(await teaSold('largest-orders', 1)).toBe(1100)
   await expect(runScriptOf('Adding a view later')).rejects.toThrow('already has a snapshot')
 })
 
 it('converts a view to a new revision, which continues after the old snapshot', async () => {
-  await expect(teaSold('/shop/totals', 2)).rejects.toThrow(`${guide}#changing-a-view`)
+  await expect(teaSold('totals', 2)).rejects.toThrow(`${guide}#changing-a-view`)
   await runScriptOf('Changing a view')
-  expect(await teaSold('/shop/totals', 2)).toBe(1111)
+  expect(await teaSold('totals', 2)).toBe(1111)
 })
