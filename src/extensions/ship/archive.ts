@@ -90,7 +90,7 @@ const PREFIX_BYTES = 4096
 /** Most objects that are discovered by GET after a listing. */
 const MAX_READ_AHEAD = 32
 
-const pad = (value: number) => String(value).padStart(16, '0')
+export const pad = (value: number) => String(value).padStart(16, '0')
 
 /** A compacted object sorts after its sources, so a paginated listing cannot miss both. */
 export function objectName(first: number, last = first): string {

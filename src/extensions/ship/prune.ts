@@ -22,7 +22,8 @@ import {
   storeRule,
 } from './archive.js'
 import { isClaim } from './object.js'
-import type { ArchiveStore } from './store.js'
+import { partsBelow } from './snapshots.js'
+import type { ArchiveStore, StoredObject } from './store.js'
 import { wrapStoreError } from './store-client.js'
 import type { PruneOptions, PruneReport } from './types.js'
 
@@ -51,8 +52,8 @@ export async function pruneArchive(store: ArchiveStore, options: PruneOptions): 
 
     return {
       dryRun,
-      objects: plan.objects.length,
-      bytes: plan.objects.reduce((sum, { bytes }) => sum + bytes, 0),
+      objects: plan.objects.length + plan.parts.length,
+      bytes: [...plan.objects, ...plan.parts].reduce((sum, { bytes }) => sum + bytes, 0),
       oldestAt,
     }
   } catch (error) {
@@ -77,6 +78,8 @@ export function ignoreJump(archive: Archive, windowStart: number, maxAgeMs: numb
 interface PrunePlan {
   marker: PruneMarker | undefined
   objects: ObjectRef[]
+  /** Of snapshots. */
+  parts: StoredObject[]
 }
 
 /** Without `windowStart`, selects only what an interrupted compaction or prune left. */
@@ -101,11 +104,12 @@ export function planPrune(archive: Archive, windowStart: number | undefined): Pr
 
     const advances = oldest !== undefined && (expired.length > 0 || archive.holes().some(({ last }) => last < keepFrom))
     const marker = advances ? { sequence: keepFrom, time: oldest.time, firstIndex: oldest.firstIndex } : undefined
-    return { marker, objects: objects.sort((a, b) => a.last - b.last) }
+    const parts = await partsBelow(archive, marker?.sequence ?? archive.firstSequence)
+    return { marker, objects: objects.sort((a, b) => a.last - b.last), parts }
   })
 }
 
-export async function prune(archive: Archive, { marker, objects }: PrunePlan): Promise<void> {
+export async function prune(archive: Archive, { marker, objects, parts }: PrunePlan): Promise<void> {
   const { client } = archive
   if (marker !== undefined) {
     await client.put(markerName(marker), Buffer.from('\n'))
@@ -113,6 +117,7 @@ export async function prune(archive: Archive, { marker, objects }: PrunePlan): P
     archive.objects = archive.objects.filter(({ last }) => last >= marker.sequence)
   }
   await archive.delete(objects)
+  for (const { name } of parts) await client.delete(name)
   archive.obsolete = archive.obsolete.filter(({ last }) => last >= archive.firstSequence)
   // Two markers stay, so that a listing that races with this run sees at least one.
   for (const superseded of archive.markers.slice(0, -2)) await client.delete(markerName(superseded))

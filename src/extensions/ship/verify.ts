@@ -14,6 +14,7 @@ import {
 import { uploadedAfter } from './backlog.js'
 import { checkSegment } from './intact.js'
 import { type Loss, lossesInPlan, type PlannedSegment, planRestore, unrepairedLosses } from './plan.js'
+import { hasAllParts, partName, planSnapshots, readParts, SNAPSHOTS_PREFIX } from './snapshots.js'
 import type { ArchiveStore } from './store.js'
 import { prefetch, wrapStoreError } from './store-client.js'
 import type { ArchiveFinding, ArchiveReport, VerifyArchiveOptions } from './types.js'
@@ -58,6 +59,7 @@ export async function verifyArchive(store: ArchiveStore, options: VerifyArchiveO
       const payloads = read(archive.range(0, lastSequence).filter(({ name }) => !checked.has(name)))
       while (!(await payloads.next()).done);
     })
+    defects.push(...(await archive.withRetry(() => checkViews(archive, lastSequence, options))))
     const summary = await archive.withRetry(() => summarize(archive, lastSequence, defects))
     return { ...summary, objects, bytes, segments: segments.size }
   } catch (error) {
@@ -93,6 +95,18 @@ async function checkNewestState(archive: Archive, lastSequence: number, read: Re
     }
     return plan.segments.flatMap(planned => results.get(keyOf(planned)) ?? [])
   })
+}
+
+async function checkViews(archive: Archive, lastSequence: number, { full }: VerifyArchiveOptions) {
+  const plan = await planRestore(archive, await archive.newestPoint(lastSequence))
+  const { snapshots, isWhole } = await planSnapshots(archive, plan)
+  const findings: ArchiveFinding[] = []
+  for (const [view, snapshot] of snapshots) {
+    if (snapshot ? await (full ? readParts : hasAllParts)(archive, snapshot) : isWhole) continue
+    const message = `The archive ${archive.name} has no intact snapshot of the view '${view}' that fits its newest state. Restart the program that runs the view, and verify again after its next entry.`
+    findings.push({ kind: 'missing', object: snapshot ? partName(snapshot, 0) : SNAPSHOTS_PREFIX, message })
+  }
+  return findings
 }
 
 /** Yields the bytes of each extent. */
