@@ -1,8 +1,8 @@
 // Records readings from an MQTT 5 broker until SIGTERM, and serves their daily means over HTTP.
-// It acknowledges a message only once it is stored, or reported as invalid. Kill it at any moment: the broker sends the
+// It acknowledges a message only once it is on disk, even an invalid one. Kill it at any moment: the broker sends the
 // rest again, in any order, and each reading counts once for as long as the log has its key.
 //
-//   node mqtt-recorder.ts [BROKER_URL] [DIRECTORY] [HTTP_PORT]
+//   node mqtt-recorder.ts [BROKER_URL] [DIRECTORY] [HTTP_PORT] [LOG_TO_RETRY]
 //   mosquitto_pub -q 1 -t readings -m '{"sensor":"roof","bootId":"x7Kq2f","counter":1,"time":"2010-01-01T06:00:00Z","celsius":3.5}'
 //   curl 127.0.0.1:8080
 //
@@ -21,8 +21,9 @@ const CLIENT_ID = 'readings-recorder' // The broker keeps our queue under this i
 const SESSION_NEVER_EXPIRES = 0xffff_ffff
 const NO_RETAINED_MESSAGES = 2
 const MAX_LOG_BYTES = 64 * 1024 * 1024
+const MAX_REJECTED_LOG_BYTES = 16 * 1024 * 1024
+const MAX_REJECTED_MESSAGE_BYTES = MAX_REJECTED_LOG_BYTES / 4
 const RECONNECT_DELAY_MS = 500
-const FULL_LOG_DELAY_MS = 100
 
 const schema = z.object({
   sensor: z.string(),
@@ -36,7 +37,8 @@ type Reading = z.infer<typeof schema>
 type Totals = Map<string, { count: number; sum: number }>
 type Delivery = { payload: Buffer; acknowledge: () => void }
 
-const [brokerUrl = 'mqtt://127.0.0.1', directory = 'data/mqtt-readings', httpPort = '8080'] = process.argv.slice(2)
+const [brokerUrl = 'mqtt://127.0.0.1', directory = 'data/mqtt-readings', httpPort = '8080', logToRetry] =
+  process.argv.slice(2)
 
 const shutdown = new AbortController()
 process.on('SIGTERM', () => shutdown.abort())
@@ -58,16 +60,22 @@ await using wal = await openWal(`${directory}/log`, {
   retention: { maxBytes: MAX_LOG_BYTES, holdForConsumers: ['daily'] },
 })
 
+// A second log keeps the invalid messages, because the mistake may be in our schema.
+// When it is full, it deletes its oldest ones. Otherwise, one faulty sensor would stop the readings of all others.
+await using rejected = await openWal(`${directory}/rejected`, { retention: { maxBytes: MAX_REJECTED_LOG_BYTES } })
+rejected.on('remove', ({ segment }) => console.error(`rejected log is full: deleted up to entry ${segment.lastIndex}`))
+
 // 2. Store each reading under a key of its own. Do not use `producer`, which takes a late reading for a duplicate.
 
 function keyOf({ sensor, bootId, counter }: Reading): string {
   return JSON.stringify([sensor, bootId, counter])
 }
 
-// The broker forgets a skipped message, so this report is its only copy. Leave the payload out if it is confidential.
-function reportInvalid(error: unknown, payload: Buffer): void {
+async function keepRejected(error: unknown, payload: Buffer): Promise<void> {
+  while (rejected.status === 'paused') await rejected.drained()
+  const index = await rejected.append(payload.subarray(0, MAX_REJECTED_MESSAGE_BYTES))
   const reason = error instanceof z.ZodError ? z.prettifyError(error) : error
-  console.error(`message skipped: ${JSON.stringify(payload.toString())}: ${reason}`)
+  console.error(`message rejected (entry ${index}, ${payload.length} bytes): ${reason}`)
 }
 
 function parse(payload: Buffer) {
@@ -75,30 +83,34 @@ function parse(payload: Buffer) {
     const record = JSON.parse(new TextDecoder('utf-8', { fatal: true }).decode(payload))
     return { record, reading: schema.parse(record) }
   } catch (error) {
-    reportInvalid(error, payload)
-    return undefined
+    return { error }
   }
 }
 
-/** Resolves once the message may be acknowledged: its reading is on disk, or can never be stored. */
+/** Resolves once the message is on disk in one of the two logs, so that it may be acknowledged. */
 async function store(payload: Buffer): Promise<void> {
-  const parsed = parse(payload)
-  if (parsed === undefined) return
-  const { record, reading } = parsed
-  days.next(dayOf(reading))
+  const { record, reading, error } = parse(payload)
+  if (reading === undefined) return keepRejected(error, payload)
 
-  while (true) {
-    try {
-      await wal.append(record, { key: keyOf(reading), expectedVersion: 0 })
-      return
-    } catch (error) {
-      const code = error instanceof WalError ? error.code : undefined
-      if (code === 'WAL_WRONG_EXPECTED_VERSION') return // The key exists, so an earlier delivery is on disk.
-      if (code === 'WAL_INVALID_ENTRY' || code === 'WAL_ENTRY_TOO_LARGE') return reportInvalid(error, payload)
-      if (code !== 'WAL_NO_SPACE') throw error
-      await sleep(FULL_LOG_DELAY_MS) // A full log makes a stream wait, but it rejects append().
-    }
+  // A full log rejects append(), so wait for space. Do not await anything else before the append.
+  while (wal.status === 'paused') await wal.drained()
+  days.next(dayOf(reading))
+  try {
+    await wal.append(record, { key: keyOf(reading), expectedVersion: 0 })
+  } catch (error) {
+    const code = error instanceof WalError ? error.code : undefined
+    if (code === 'WAL_WRONG_EXPECTED_VERSION') return // The log reports a duplicate only once the first copy is on disk.
+    if (code === 'WAL_INVALID_ENTRY' || code === 'WAL_ENTRY_TOO_LARGE') return keepRejected(error, payload)
+    throw error
   }
+}
+
+/** Stores the messages that an earlier run has rejected, and empties their log. Invalid ones are rejected again. */
+async function retryRejected(path: string): Promise<void> {
+  await using earlier = await openWal(path, { createIfMissing: false })
+  for await (const { data } of earlier.replay({ from: earlier.firstIndex })) await store(Buffer.from(data))
+  await earlier.truncateBefore(earlier.lastIndex + 1)
+  console.log(`retried all messages of ${path}`)
 }
 
 // 3. Receive one message at a time, and connect again whenever the connection ends.
@@ -143,6 +155,7 @@ async function* receive(): AsyncGenerator<Delivery> {
 }
 
 async function recordFeed(): Promise<void> {
+  if (logToRetry !== undefined) await retryRejected(logToRetry)
   while (!shutdown.signal.aborted) {
     for await (const { payload, acknowledge } of receive()) {
       await store(payload)
@@ -216,6 +229,9 @@ server.close().closeAllConnections()
 //   Above about 130 messages a second, that needs a larger bound than 64 MiB.
 // - Each message waits for an fsync of its own. On two cores, we measured about 2,000 messages a second, and
 //   130 to 460 while other programs kept the machine busy.
+// - Alert on "message rejected". 16 MiB keep the last 65,000 or more, and only the first 4 MiB of a larger message.
+//   To read them, run `npx walrus-wal cat DIRECTORY/rejected`. To store them, correct the schema, stop the recorder,
+//   rename that directory, and pass its new path as LOG_TO_RETRY.
 // - Give each recorder its own CLIENT_ID, also in a trial. Otherwise, one takes the messages of the other.
 // - Run it under a supervisor that restarts it. It exits if the disk is too full for a snapshot.
 // - The snapshots are the only record of the deleted readings. `walrus-wal backup` copies them with the running log.

@@ -1,5 +1,5 @@
 // Records a TCP feed of readings until SIGTERM, and connects again whenever the connection ends.
-// It reports and skips invalid lines. Before Node.js 24, run it with `npx tsx`. To adapt it, see the lists at the end.
+// It keeps invalid lines in a second log. Before Node.js 24, run it with `npx tsx`. To adapt it, see the lists at the end.
 //
 //   node live-recorder.ts [PORT] [HOST] [DIRECTORY]
 //
@@ -18,6 +18,7 @@ import { scanLog } from 'walrus-wal/rxjs'
 import { z } from 'zod'
 
 const SAVE_INTERVAL_MS = 100
+const MAX_REJECTED_LOG_BYTES = 16 * 1024 * 1024
 const RECONNECT_DELAY_MS = 500
 const KEEP_ALIVE_DELAY_MS = 30_000
 
@@ -51,14 +52,34 @@ await using wal = await openWal(`${directory}/log`, {
   highWaterMark: 16 * 1024, // The bound in memory, in bytes.
 })
 
+// A second log keeps the invalid lines, because the mistake may be in our schema.
+// When it is full, it deletes its oldest ones. Otherwise, invalid lines would stop the valid ones.
+await using rejected = await openWal(`${directory}/rejected`, { retention: { maxBytes: MAX_REJECTED_LOG_BYTES } })
+rejected.on('remove', ({ segment }) => console.error(`rejected log is full: deleted up to entry ${segment.lastIndex}`))
+
 // 2. Pipe each connection into the log.
+
+/** Takes the bytes of a line, or its parsed record. Nothing awaits this, but closing the log completes the append. */
+async function keepRejected(error: unknown, line: unknown): Promise<void> {
+  const reason = error instanceof z.ZodError ? z.prettifyError(error) : error
+  try {
+    const index = await rejected.append(Buffer.isBuffer(line) ? line : Buffer.from(JSON.stringify(line)))
+    console.error(`line rejected (entry ${index}): ${reason}`)
+  } catch (appendError) {
+    console.error(`line rejected and lost (${appendError}): ${reason}`)
+  }
+}
 
 // Keep this stage directly before the log, so that each rotation falls just before its reading.
 async function* announceDays(records: AsyncIterable<unknown>) {
   for await (const record of records) {
-    const { success, data } = schema.safeParse(record)
-    if (success) days.next(dayOf(data))
-    yield record // The log refuses an invalid one, and reports its number.
+    try {
+      days.next(dayOf(schema.parse(record)))
+    } catch (error) {
+      void keepRejected(error, record)
+      continue
+    }
+    yield record
   }
 }
 
@@ -76,16 +97,19 @@ async function* receive(): AsyncGenerator<Buffer> {
   for (let chunk = socket.read(); chunk !== null; chunk = socket.read()) yield chunk
 }
 
-// This report is the only copy of a skipped line. Leave the line out if it is confidential.
-function reportInvalid({ message }: Error, line: unknown): void {
-  console.error(`line skipped: ${JSON.stringify(Buffer.isBuffer(line) ? line.toString() : line)}: ${message}`)
+// Invalid lines leave the pipeline, so their log needs backpressure of its own.
+async function* waitForRejectedLog(chunks: AsyncIterable<Buffer>) {
+  for await (const chunk of chunks) {
+    await rejected.drained()
+    yield chunk
+  }
 }
 
 async function recordFeed(): Promise<void> {
   while (!shutdown.signal.aborted) {
     // A connection can begin or end inside a line. There is no `producer`, because a feed does not start over.
-    const records = lines({ as: 'json', unterminated: 'drop', onInvalid: reportInvalid })
-    await pipeline(receive, records, announceDays, wal.writable({ onInvalid: reportInvalid }))
+    const records = lines({ as: 'json', unterminated: 'drop', onInvalid: keepRejected })
+    await pipeline(receive, waitForRejectedLog, records, announceDays, wal.writable({ onInvalid: keepRejected }))
     if (!shutdown.signal.aborted) await sleep(RECONNECT_DELAY_MS)
   }
 }
@@ -138,5 +162,8 @@ async function serveSampleFeed(): Promise<number> {
 // - Raise the two bounds, which are tiny here. Each save writes the whole view, so raise SAVE_INTERVAL_MS too.
 //   The default is 10 seconds.
 // - While the log is full, the recorder does not read, so the feed may drop lines. A stop then waits for space.
+// - Alert on "line rejected". To store those lines, correct the schema, stop the recorder, and move DIRECTORY/rejected to
+//   ./retry. Then run the recorder on port 9000 until this command ends. Do it only once, or the lines count twice.
+//     npx walrus-wal cat retry --format raw | socat -t 3600 - TCP-LISTEN:9000,bind=127.0.0.1
 // - Run it under a supervisor that restarts it. It exits if the disk is too full for a snapshot.
 // - The snapshots are the only record of the deleted readings. `walrus-wal backup` copies them with the running log.

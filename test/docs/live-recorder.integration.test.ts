@@ -20,7 +20,8 @@ const PROBE = `
 `
 
 const until = (condition: () => unknown) => vi.waitUntil(condition, { timeout: 60_000, interval: 2 })
-const forNode20 = (code: string) => `${replaceOnce(code, 'await using wal', 'const wal')}await wal.close()`
+const forNode20 = (code: string) =>
+  `${code.replaceAll('await using', 'const')}await rejected.close()\nawait wal.close()`
 
 /** Returns the port. */
 async function serveFeed(onConnection: (socket: Socket) => void): Promise<string> {
@@ -56,6 +57,20 @@ it("loses lines if it does not empty the socket's buffer", async () => {
   expect(await countLostLines(broken)).toBeGreaterThan(0)
 })
 
+it('keeps a line that is not JSON, that the schema refuses, or for which the schema throws', async () => {
+  const sent = ['sius":1}\n', '{"status":"up"}\n', LINE]
+  let connections = 0
+  const port = await serveFeed(socket => (++connections === 1 ? socket.end(sent.join('')) : program.child.kill()))
+  const faulty = replaceOnce(recipeCode('live-recorder'), 'z.number()', 'z.number().transform(n => calibrate(n))')
+  const cwd = writeProgram(forNode20(faulty))
+  const program = startProgram(cwd, 'main.mjs', port)
+  expect(await program.ended, program.stderr).toBe(0)
+
+  await using rejected = await openWal(join(cwd, 'data/feed/rejected'))
+  const entries = await rejected.replay().toArray()
+  expect(entries.map(({ data }) => `${Buffer.from(data)}\n`)).toEqual(sent)
+})
+
 type Reading = { time: string; celsius: number }
 
 function reportOf(readings: Reading[]): string {
@@ -85,8 +100,8 @@ it('has a view that equals the stored lines after kills', async () => {
     await until(() => sockets.length === run)
     sockets.at(-1)!.write(invalidLines + sent.map(reading => `${JSON.stringify(reading)}\n`).join(''))
     await until(() => program.stderr.split('rotated').length > run + 2)
+    await until(() => program.stderr.match(/line rejected/g)?.length === 2)
     expect(await program.kill()).toBe('SIGKILL')
-    expect(program.stderr.match(/line skipped/g)).toHaveLength(2)
 
     // The recorder must do its own recovery, so read a copy. Retention has deleted lines, but lastIndex counts them.
     const copy = join(cwd, `copy-${run}`)

@@ -1,6 +1,6 @@
 // Runs the MQTT recorder against a real Mosquitto, and compares its answers with the readings that were published.
 import { once } from 'node:events'
-import { readFileSync, writeFileSync } from 'node:fs'
+import { readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { type AddressInfo, createConnection, createServer, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream'
@@ -25,7 +25,7 @@ const TEST_SETTINGS: Edit[] = [
   ['64 * 1024 * 1024', '256 * 1024'],
   ['RECONNECT_DELAY_MS = 500', 'RECONNECT_DELAY_MS = 20'],
   ['await store(payload);', "await store(payload); console.log('handled', String(payload));"],
-  ['await sleep(FULL_LOG_DELAY_MS);', "console.log('refused'); await sleep(FULL_LOG_DELAY_MS);"],
+  ['await wal.drained();', "{ console.log('waiting'); await wal.drained() }"],
 ]
 
 /** Another writer fills the log behind a second hold, with readings that the view ignores. A line on stdin frees it. */
@@ -73,6 +73,12 @@ function expectedRows(numbers: number[]): Row[] {
     const values = readings.filter(({ time }) => time.startsWith(day)).map(({ celsius }) => celsius)
     return { day, count: values.length, mean: values.reduce((a, b) => a + b) / values.length }
   })
+}
+
+async function payloadsIn(log: string): Promise<Buffer[]> {
+  await using follower = await followWal(log)
+  const entries = await follower.replay({ from: follower.firstIndex }).toArray()
+  return entries.map(({ data }) => Buffer.from(data))
 }
 
 async function startProxy(brokerPort: number) {
@@ -142,7 +148,8 @@ async function setUp() {
   }
 
   const stopBroker = () => broker.stop()
-  return { log: join(cwd, 'data/log'), cut: proxy.cut, publish, restartBroker, stopBroker, start, startSubscribed }
+  const [log, rejected] = [join(cwd, 'data/log'), join(cwd, 'data/rejected')]
+  return { log, rejected, cut: proxy.cut, publish, restartBroker, stopBroker, start, startSubscribed }
 }
 
 // Twenty starts can exceed the default timeout on a loaded machine. A recorder that stalls still fails in until().
@@ -196,11 +203,11 @@ it('acknowledges nothing while the log is full, can stop then, and continues onc
   const { cut, publish, start, startSubscribed } = await setUp()
   const stopped = await startSubscribed(...FULL_LOG)
   await publish(range(1, 50).map(messageOf))
-  await stopped.printed('refused', 2)
+  await stopped.printed('waiting')
   await stopped.stop()
 
   const recorder = await start(...FULL_LOG)
-  await recorder.printed('refused', 2)
+  await recorder.printed('waiting')
   cut()
   recorder.child.stdin.write('\n')
   expect(await recorder.finalRows()).toEqual(expectedRows(range(1, 50)))
@@ -218,8 +225,8 @@ it('exits without acknowledging a message whose append has failed', async () => 
   expect(await (await start()).finalRows()).toEqual(expectedRows([1]))
 })
 
-it('reports and skips invalid messages', async () => {
-  const { publish, startSubscribed } = await setUp()
+it('reports invalid messages, and keeps their bytes', async () => {
+  const { rejected, publish, startSubscribed } = await setUp()
   const recorder = await startSubscribed()
   const changed = (fields: object) => JSON.stringify({ ...reading(1), ...fields })
   const notUtf8 = Buffer.from(changed({ sensor: 'é' }), 'latin1')
@@ -229,8 +236,35 @@ it('reports and skips invalid messages', async () => {
 
   expect(await recorder.finalRows()).toEqual(expectedRows([1]))
   await recorder.stop()
-  expect(recorder.stderr.match(/message skipped/g)).toHaveLength([...invalid, 'marker'].length)
-  expect(recorder.stderr).toContain('warm')
+  expect(recorder.stderr.match(/message rejected/g)).toHaveLength([...invalid, 'marker'].length)
+  const kept = await payloadsIn(rejected)
+  expect(kept).toEqual(expect.arrayContaining(invalid.map(message => Buffer.from(message))))
+})
+
+it('stores a backlog that a faulty schema has rejected, once it is retried', async () => {
+  const { rejected, publish, startSubscribed } = await setUp()
+  const faulty = await startSubscribed(['z.number()', 'z.number().transform(value => calibrate(value))'])
+  await publish(range(1, 50).map(messageOf))
+  expect(await faulty.finalRows()).toEqual([])
+  await faulty.stop()
+
+  const retry = `${rejected}-retry`
+  renameSync(rejected, retry)
+  const recorder = await startSubscribed(['logToRetry]', `logToRetry = ${JSON.stringify(retry)}]`])
+  expect((await payloadsIn(rejected)).map(String)).toContain('marker')
+  expect(await recorder.finalRows()).toEqual(expectedRows(range(1, 50)))
+  expect(await payloadsIn(retry)).toEqual([])
+})
+
+it('deletes the oldest rejected messages with a report, and keeps recording', async () => {
+  const { rejected, publish, startSubscribed } = await setUp()
+  const recorder = await startSubscribed(['16 * 1024 * 1024', '256 * 1024'])
+  await publish(range(1, 80).flatMap(n => ['x'.repeat(8000), messageOf(n)]))
+
+  expect(await recorder.finalRows()).toEqual(expectedRows(range(1, 80)))
+  await recorder.stop()
+  expect(recorder.stderr).toContain('rejected log is full')
+  expect((await payloadsIn(rejected)).length).toBeLessThan(40)
 })
 
 it('rotates once for a new day, although late readings follow', async () => {
