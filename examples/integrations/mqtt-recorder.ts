@@ -9,6 +9,7 @@
 // It needs the packages mqtt, rxjs and zod. Before Node.js 24, run it with `npx tsx`. To adapt it, see the lists at the end.
 import { EventEmitter, on, once } from 'node:events'
 import { createServer } from 'node:http'
+import { Readable } from 'node:stream'
 import { setTimeout as sleep } from 'node:timers/promises'
 import mqtt from 'mqtt'
 import { distinct, firstValueFrom, lastValueFrom, map, Subject } from 'rxjs'
@@ -20,10 +21,12 @@ const TOPIC = 'readings'
 const CLIENT_ID = 'readings-recorder' // The broker keeps our queue under this id.
 const SESSION_NEVER_EXPIRES = 0xffff_ffff
 const NO_RETAINED_MESSAGES = 2
+const MAX_CONCURRENT_APPENDS = 256 // Concurrent appends share an fsync.
 const MAX_LOG_BYTES = 64 * 1024 * 1024
 const MAX_REJECTED_LOG_BYTES = 16 * 1024 * 1024
 const MAX_REJECTED_MESSAGE_BYTES = MAX_REJECTED_LOG_BYTES / 4
 const RECONNECT_DELAY_MS = 500
+const STOP_TIMEOUT_MS = 5000
 
 const schema = z.object({
   sensor: z.string(),
@@ -108,12 +111,30 @@ async function store(payload: Buffer): Promise<void> {
 /** Stores the messages that an earlier run has rejected, and empties their log. Invalid ones are rejected again. */
 async function retryRejected(path: string): Promise<void> {
   await using earlier = await openWal(path, { createIfMissing: false })
-  for await (const { data } of earlier.replay({ from: earlier.firstIndex })) await store(Buffer.from(data))
+  const payloads = Readable.from(earlier.replay({ from: earlier.firstIndex })).map(entry => entry.data)
+  await payloads.forEach(store, { concurrency: MAX_CONCURRENT_APPENDS })
   await earlier.truncateBefore(earlier.lastIndex + 1)
   console.log(`retried all messages of ${path}`)
 }
 
-// 3. Receive one message at a time, and connect again whenever the connection ends.
+// 3. Store many messages at a time, acknowledge them in order, and connect again whenever the connection ends.
+
+// MQTT.js has no manual acknowledgement. The callback of handleMessage() both sends the PUBACK packet and reads the
+// next message. If we pass it an error, it only reads the next message, and we can send the packet later.
+const ACKNOWLEDGE_LATER = new Error('not stored yet')
+
+function sendPuback(client: mqtt.MqttClient, messageId: number): void {
+  const packet = Buffer.from([0x40, 2, 0, 0]) // The packet's type, the length of the rest, and room for the id.
+  packet.writeUInt16BE(messageId, 2)
+  client.stream.write(packet)
+}
+
+// MQTT.js 5.0 to 5.17 behave that way, but do not document it. With QoS 2, they always acknowledge too early.
+// This listener runs before a packet is written, so its error ends the program while the broker still has the message.
+function refuseEarlyAcknowledgement({ cmd }: mqtt.Packet): void {
+  if (cmd === 'puback') throw new Error('This version of MQTT.js acknowledges unstored messages. Use mqtt@5.17.')
+  if (cmd === 'pubrec') throw new Error('A message has QoS 2. Subscribe with QoS 1, under a new CLIENT_ID.')
+}
 
 /** Yields the messages of one connection. */
 async function* receive(): AsyncGenerator<Delivery> {
@@ -129,7 +150,8 @@ async function* receive(): AsyncGenerator<Delivery> {
   const connection = new EventEmitter()
 
   // Do not use the 'message' event, because the client would acknowledge without waiting for the log.
-  client.handleMessage = ({ payload }, acknowledge) => connection.emit('delivery', { payload, acknowledge })
+  client.handleMessage = (message, readNext) => connection.emit('message', message, readNext)
+  client.on('packetsend', refuseEarlyAcknowledgement)
   client.on('close', () => connection.emit('close'))
   client.on('error', error => console.error(`connection failed: ${error}`))
   client.on('connect', async ({ sessionPresent }) => {
@@ -147,20 +169,30 @@ async function* receive(): AsyncGenerator<Delivery> {
   const disconnect = () => client.end(true)
   shutdown.signal.addEventListener('abort', disconnect)
   try {
-    for await (const [delivery] of on(connection, 'delivery', { close: ['close'] })) yield delivery
+    for await (const [{ payload, qos, messageId }, readNext] of on(connection, 'message', { close: ['close'] })) {
+      const acknowledge = () => {
+        if (qos === 1) sendPuback(client, messageId)
+      }
+      yield { payload, acknowledge }
+      readNext(ACKNOWLEDGE_LATER)
+    }
   } finally {
     shutdown.signal.removeEventListener('abort', disconnect)
     disconnect()
   }
 }
 
+async function storeDelivery(delivery: Delivery): Promise<Delivery> {
+  await store(delivery.payload)
+  return delivery
+}
+
 async function recordFeed(): Promise<void> {
   if (logToRetry !== undefined) await retryRejected(logToRetry)
   while (!shutdown.signal.aborted) {
-    for await (const { payload, acknowledge } of receive()) {
-      await store(payload)
-      acknowledge()
-    }
+    // map() keeps the order of the messages, which MQTT requires for their acknowledgements.
+    const stored = Readable.from(receive()).map(storeDelivery, { concurrency: MAX_CONCURRENT_APPENDS })
+    for await (const delivery of stored) delivery.acknowledge()
     if (!shutdown.signal.aborted) await sleep(RECONNECT_DELAY_MS)
   }
 }
@@ -201,9 +233,10 @@ const server = createServer(async (_request, response) => {
 server.listen(Number(httpPort), '127.0.0.1')
 
 // 6. Run until the shutdown. An error in the log or the view ends the program.
-//    A stop need not wait for the current message, because the broker keeps it until it is acknowledged.
+//    A stop waits for the pending appends, unless the log stays full. The broker keeps what we have not acknowledged.
 
-await Promise.race([recordFeed(), lastValueFrom(projection), once(shutdown.signal, 'abort')])
+const stopTimeout = once(shutdown.signal, 'abort').then(() => sleep(STOP_TIMEOUT_MS, undefined, { ref: false }))
+await Promise.race([recordFeed(), lastValueFrom(projection), stopTimeout])
 server.close().closeAllConnections()
 
 // To record other data, change TOPIC, CLIENT_ID, `schema`, keyOf(), dayOf(), Totals, addReading() and toRows():
@@ -220,15 +253,15 @@ server.close().closeAllConnections()
 // Before you go to production:
 // - The log forgets a key when retention deletes its entry, and would then count a repeat again. 64 MiB keep the last
 //   250,000 or so of these readings. Choose a bound that lasts longer than a sensor or the broker can repeat one.
-// - Publish with QoS 1. The broker queues nothing for us before our first subscription.
+// - Publish and subscribe with QoS 1. The broker queues nothing for us before our first subscription.
 // - Test your broker: stop the recorder, publish, start it, and count. With `per_listener_settings true`, Mosquitto 2.0.20
 //   queues nothing while we are away, and we cannot tell.
 // - By default, Mosquitto queues 1,000 messages while we are away or behind, drops further ones, and loses all at a restart.
 //   Raise `max_queued_messages`, and set `persistence true`. A crash of the broker still loses those since its last save.
 //   It also repeats the queue of that save, so the log's keys must outlast `autosave_interval` (30 minutes by default).
 //   Above about 130 messages a second, that needs a larger bound than 64 MiB.
-// - Each message waits for an fsync of its own. On two cores, we measured about 2,000 messages a second, and
-//   130 to 460 while other programs kept the machine busy.
+// - Only the messages that the broker sends without waiting for an acknowledgement can share an fsync. On a slow disk,
+//   raise Mosquitto's `max_inflight_messages` from 20. Do not set `receiveMaximum` here: mochi-mqtt 2.7.9 then loses messages.
 // - Alert on "message rejected". 16 MiB keep the last 65,000 or more, and only the first 4 MiB of a larger message.
 //   To read them, run `npx walrus-wal cat DIRECTORY/rejected`. To store them, correct the schema, stop the recorder,
 //   rename that directory, and pass its new path as LOG_TO_RETRY.

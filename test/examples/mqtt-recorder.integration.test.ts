@@ -24,7 +24,8 @@ const until = (condition: () => unknown) => vi.waitUntil(condition, { timeout: 6
 const TEST_SETTINGS: Edit[] = [
   ['64 * 1024 * 1024', '256 * 1024'],
   ['RECONNECT_DELAY_MS = 500', 'RECONNECT_DELAY_MS = 20'],
-  ['await store(payload);', "await store(payload); console.log('handled', String(payload));"],
+  ['MAX_CONCURRENT_APPENDS = 256', 'MAX_CONCURRENT_APPENDS = 16'],
+  ['delivery.acknowledge();', "{ delivery.acknowledge(); console.log('handled', String(delivery.payload)) }"],
   ['await wal.drained();', "{ console.log('waiting'); await wal.drained() }"],
 ]
 
@@ -101,8 +102,8 @@ async function setUp() {
   const publisher = connect(`mqtt://127.0.0.1:${brokerPort}`)
   await until(() => publisher.connected)
 
-  async function publish(messages: (string | Buffer)[], { retain = false } = {}) {
-    for (const message of messages) await publisher.publishAsync('readings', message, { qos: 1, retain })
+  async function publish(messages: (string | Buffer)[], options: { retain?: boolean; qos?: 0 | 2 } = {}) {
+    for (const message of messages) await publisher.publishAsync('readings', message, { qos: 1, ...options })
   }
 
   async function restartBroker(signal: NodeJS.Signals) {
@@ -223,6 +224,57 @@ it('exits without acknowledging a message whose append has failed', async () => 
   expect(await failing.ended).toBe(1)
 
   expect(await (await start()).finalRows()).toEqual(expectedRows([1]))
+})
+
+it('keeps the order of the messages that wait for space', async () => {
+  const { log, publish, startSubscribed } = await setUp()
+  const recorder = await startSubscribed(...FULL_LOG)
+  const messages = range(1, 50).map(messageOf)
+  await publish(messages)
+  await recorder.printed('waiting', 16)
+  recorder.child.stdin.write('\n')
+  await recorder.finalRows()
+  await recorder.stop()
+
+  expect((await payloadsIn(log)).map(String).slice(-50)).toEqual(messages)
+})
+
+it('shares commits in a backlog, and acknowledges in order although a repeat is ready first', async () => {
+  const { publish, start, startSubscribed } = await setUp()
+  await (await startSubscribed()).stop()
+  const messages = range(1, 300).flatMap(n => [messageOf(n), messageOf(1)])
+  await publish(messages)
+  const recorder = await start(['server.listen(', "wal.on('commit', () => console.log('commit')); server.listen("])
+
+  expect(await recorder.finalRows()).toEqual(expectedRows(range(1, 300)))
+  expect(recorder.stdout.match(/(?<=handled ).*/g)).toEqual([...messages, 'marker'])
+  expect(recorder.count('commit')).toBeLessThan(200)
+})
+
+it('exits without losing the message if the client would acknowledge it early', async () => {
+  const { publish, startSubscribed } = await setUp()
+  const faulty = await startSubscribed(['readNext(ACKNOWLEDGE_LATER)', 'readNext()'])
+  await publish([messageOf(1)])
+  expect(await faulty.ended).toBe(1)
+  expect(faulty.stderr).toContain('acknowledges unstored messages')
+
+  const recorder = await startSubscribed()
+  expect(await recorder.finalRows()).toEqual(expectedRows([1]))
+  expect(recorder.stdout).toContain(`handled ${messageOf(1)}`)
+})
+
+it('stores messages that were published with QoS 0 or 2, but refuses to receive with QoS 2', async () => {
+  const { publish, startSubscribed } = await setUp()
+  const recorder = await startSubscribed()
+  await publish([messageOf(1)], { qos: 0 })
+  await publish([messageOf(2)], { qos: 2 })
+  expect(await recorder.finalRows()).toEqual(expectedRows([1, 2]))
+  await recorder.stop()
+
+  const faulty = await startSubscribed(['qos: 1, rh', 'qos: 2, rh'])
+  await publish([messageOf(3)], { qos: 2 })
+  expect(await faulty.ended).toBe(1)
+  expect(faulty.stderr).toContain('Subscribe with QoS 1')
 })
 
 it('reports invalid messages, and keeps their bytes', async () => {
