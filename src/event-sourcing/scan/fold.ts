@@ -16,6 +16,8 @@ const TURN_BUDGET_MS = 10
 export interface StateAt<State> {
   readonly state: State
   readonly index: number
+  /** No entry after this one has deleted a key. */
+  readonly deletionIndex: number
 }
 
 /** Applies the entries after a snapshot to its state. Once a call has rejected, that state is unusable. */
@@ -29,6 +31,7 @@ export class Fold<T, State> {
   readonly #budget = new TurnBudget(systemClock, TURN_BUDGET_MS)
   #state: State
   #appliedIndex: number
+  #deletionIndex: number
   /** The end of the last chunk. It can be beyond that chunk's last entry, because reads leave out erased and lost ones. */
   #readIndex: number
   #unapplied: readonly Entry<T>[] = []
@@ -37,7 +40,7 @@ export class Fold<T, State> {
   constructor(
     wal: WalBase<T>,
     { evolve, skipGaps }: ScanLogOptions<T, State>,
-    start: StateAt<State>,
+    start: { state: State; index: number },
     signal: AbortSignal,
   ) {
     signal.throwIfAborted()
@@ -57,6 +60,7 @@ export class Fold<T, State> {
     this.#signal = signal
     this.#state = start.state
     this.#appliedIndex = start.index
+    this.#deletionIndex = start.index
     this.#readIndex = start.index
   }
 
@@ -77,7 +81,7 @@ export class Fold<T, State> {
     if (failure !== undefined) throw failure
 
     while (this.#appliedIndex < goal && (await this.waitForEntries())) await this.#applyUpTo(goal)
-    return { state: this.#state, index: this.#appliedIndex }
+    return { state: this.#state, index: this.#appliedIndex, deletionIndex: this.#deletionIndex }
   }
 
   async #applyUpTo(goal: number): Promise<void> {
@@ -90,6 +94,7 @@ export class Fold<T, State> {
       this.#state = refusePromise('evolve', evolve(this.#state, entry.data, entry))
       if (this.#state === undefined) throw noStateError(entry.index)
       this.evolvingIndex = undefined
+      if (entry.firstVersion !== undefined && entry.firstVersion > entry.version!) this.#deletionIndex = entry.index
       count++
       const pause = this.#budget.pause()
       if (pause) await pause

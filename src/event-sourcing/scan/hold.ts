@@ -22,9 +22,8 @@ export class ViewHold<T, State> {
 
   /** Lets health() report the view if it stops saving. */
   watch(): void {
-    const { name, saveIntervalMs } = this.#view
     if (this.#consumer === undefined || isClosing(this.#wal)) return
-    this.#watched ??= this.#wal.consumer(name, { stallTimeoutMs: saveIntervalMs + DEFAULT_STALL_TIMEOUT_MS })
+    this.#watched ??= this.#wal.consumer(this.#view.name, { stallTimeoutMs: DEFAULT_STALL_TIMEOUT_MS })
   }
 
   unwatch(): void {

@@ -25,7 +25,10 @@ export interface ScanLogOptions<T, State> {
   revision?: number | string | undefined
   /** Serializes the state, as in `snapshotStore()`. The default takes plain data, including Map, Set and Date. */
   encoding?: Encoding<State> | undefined
-  /** Milliseconds between saves. On a writer, a full log ends the wait. Default: 10,000. */
+  /**
+   * Milliseconds between saves. On a writer, a full log ends the wait.
+   * @defaultValue 10,000. On a writer, a state above 100 kB waits that long for each 100 kB, except after a rotation or a `deleteKey()`.
+   */
   saveIntervalMs?: number | undefined
   /** Skips ranges that `repairWal()` recorded as lost instead of failing with `WAL_CORRUPT`. Default: false. */
   skipGaps?: boolean | undefined
@@ -42,7 +45,6 @@ export interface ScanLogOptions<T, State> {
 export interface View<T, State> extends ScanLogOptions<T, State> {
   name: string
   snapshots: SnapshotStore<State>
-  saveIntervalMs: number
   /** Whether its hold decides what is deleted. Otherwise a program may take its first state as the proof of a save. */
   mayStartUnsaved: boolean
 }
@@ -54,7 +56,7 @@ export function resolveView<T, State>(
 ): View<T, State> {
   checkArguments(wal, name, options)
   const { log, fileSystem, guardedFileSystem } = internalsOf(wal)!
-  const { revision, encoding, saveIntervalMs = 10_000, directory = `${wal.directory}/${SNAPSHOTS_NAME}` } = options
+  const { revision, encoding, directory = `${wal.directory}/${SNAPSHOTS_NAME}` } = options
   const path = `${directory}/${name}`
   // A backup follows no link.
   if (guardedFileSystem) for (const own of [directory, path]) assertNotLinkedSync(fileSystem as FileSystem, own)
@@ -62,7 +64,7 @@ export function resolveView<T, State>(
   claimName(wal, name)
   storesOfViews.add(snapshots)
   const mayStartUnsaved = hasRetention(log) || options.moveHold !== undefined
-  return { ...options, name, snapshots, saveIntervalMs, mayStartUnsaved }
+  return { ...options, name, snapshots, mayStartUnsaved }
 }
 
 function checkArguments<T, State>(wal: WalBase<T>, name: string, options: ScanLogOptions<T, State>): void {

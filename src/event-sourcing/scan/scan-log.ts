@@ -14,7 +14,8 @@ import { ViewStorage } from './storage.js'
  *   the entries after them, so use that name for nothing else.
  * - It runs while it has a subscriber. Subscribers share one state, and must not modify it.
  * - A subscriber's first state includes every entry that was committed before it subscribed, so
- *   `firstValueFrom(view.pipe(map(read)))` is a query. Without another subscriber, each query loads the snapshot.
+ *   `firstValueFrom(view.pipe(map(read)))` is a query. Without another subscriber, each query loads the whole state,
+ *   and saves it if the log has grown.
  * - It emits the state each time it has caught up: not for each entry, and never inside an atomic batch. If `evolve`
  *   changes the state in place, use `map()` to copy from it before an operator compares, keeps or delays it.
  * - It saves before it first emits, and then at the interval. It does not save when it stops, and deletes no entry.

@@ -23,7 +23,7 @@ export class ViewStorage<T, State> {
   readonly #wal: WalBase<T>
   readonly #view: View<T, State>
   /** The last save, if it has completed every step, and the index of the oldest snapshot that it has kept. */
-  #saved: { index: number; path: string; oldestIndex: number } | undefined
+  #saved: { index: number; path: string; bytes: number; oldestIndex: number } | undefined
   /** The failure that was logged since that save. */
   #logged: string | undefined
 
@@ -59,6 +59,10 @@ export class ViewStorage<T, State> {
     throw new WalError('WAL_IO', message)
   }
 
+  get saved() {
+    return this.#saved
+  }
+
   /** Whether the newest snapshot and the hold are known to be at this index. */
   isSavedAt(index: number): boolean {
     return this.#saved?.index === index
@@ -78,12 +82,12 @@ export class ViewStorage<T, State> {
     const { snapshots } = this.#view
     this.#saved = undefined
     try {
-      const { position, path, retainFrom } = await this.#write(async () => {
+      const { position, path, bytes, retainFrom } = await this.#write(async () => {
         const saved = await snapshots.save(wal, index, state)
         return { ...saved, ...(await snapshots.prune(wal)) }
       })
       await this.hold.move(position)
-      this.#saved = { index, path, oldestIndex: retainFrom - 1 }
+      this.#saved = { index, path, bytes, oldestIndex: retainFrom - 1 }
       this.#logged = undefined
     } catch (error) {
       if (isClosing(wal)) return

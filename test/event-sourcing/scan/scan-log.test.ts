@@ -5,7 +5,7 @@ import { expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
 import { repairWal } from '../../../src/extensions/admin/index.js'
 import { shareWal } from '../../../src/extensions/shared/index.js'
 import { openMemoryWal, SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { followWal, health, json, openWal, snapshotStore } from '../../../src/index.js'
+import { followWal, health, json, openWal, snapshotStore, WalError } from '../../../src/index.js'
 import { type ScanLogOptions, scanLog } from '../../../src/rxjs.js'
 import { systemClock } from '../../../src/util/clock.js'
 import { deferred } from '../../../src/util/waiters.js'
@@ -491,7 +491,6 @@ test.each([new Date(0), new Book(), { toJSON: () => 1 }])(
 
 test.each([
   ['is only queried', true],
-  ['waits for a long interval', true],
   ['has failed', false],
 ])('sets health() of a view that %s to %s', async (kind, ok) => {
   const { wal, scan } = await setUp()
@@ -502,7 +501,7 @@ test.each([
   await wal.append(kind === 'has failed' ? (null as never) : { cents: 1 })
   await turns(20)
   health(wal)
-  passTime(kind === 'waits for a long interval' ? 3_600_000 : 9_000_000)
+  passTime(9_000_000)
   expect(health(wal).ok).toBe(ok)
 })
 
@@ -555,4 +554,83 @@ test.skipIf(process.platform === 'win32')("uses the log's fileMode, and writes o
   expect(existsSync(`${directory}/snapshots`)).toBe(false)
   await wal.close().catch(() => undefined)
   rmSync(directory, { recursive: true })
+})
+
+/** Starts a view of almost 1 MB with one unsaved entry. `savesIn()` lets some seconds pass, and counts the saves. */
+async function startLargeView(saveIntervalMs?: number) {
+  const { wal, scan, snapshots, fileSystem } = await setUp(BOUNDED)
+  vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] })
+  onTestFinished(() => void vi.useRealTimers())
+  const passTime = stopClock()
+  const initial = () => ({ cents: 0, note: 'x'.repeat(990_000) })
+  const view = scan({ initial, saveIntervalMs })
+  const running = view.subscribe({ error() {} })
+  await centsOf(view)
+  await wal.append({ cents: 1 }, { key: 'a' })
+  const save = vi.spyOn(classOf(snapshots), 'save')
+
+  async function savesIn(seconds: number): Promise<number> {
+    save.mockClear()
+    for (let passed = 0; passed < seconds; passed += 5) {
+      await turns(20)
+      health(wal) // The stall timer starts at the first check.
+      passTime(5000)
+      vi.advanceTimersByTime(5000)
+    }
+    await turns(20)
+    return save.mock.calls.length
+  }
+  return { wal, view, running, save, savesIn, initial, fileSystem }
+}
+
+test.each([
+  [undefined, 100],
+  [15_000, 15],
+  [300_000, 300],
+])('with saveIntervalMs %s, saves 1 MB after %i s, and is healthy until then', async (saveIntervalMs, seconds) => {
+  const { wal, savesIn } = await startLargeView(saveIntervalMs)
+  await wal.append({ cents: 1 }, { key: 'a', deletes: 'earlier' })
+  expect(await savesIn(seconds - 5)).toBe(0)
+  expect(health(wal).reasons).toEqual([])
+  expect(await savesIn(5)).toBe(1)
+})
+
+test('saves a large view once after a rotation or a truncation, and twice after deleteKey()', async () => {
+  const { wal, savesIn } = await startLargeView()
+  await wal.rotate()
+  expect([await savesIn(10), await savesIn(50)]).toEqual([1, 0])
+  await wal.deleteKey('a', { cents: 0 })
+  expect([await savesIn(20), await savesIn(50)]).toEqual([2, 0])
+  await wal.appendBatch(sales(2))
+  await savesIn(0)
+  await wal.truncateBefore(wal.lastIndex)
+  expect([await savesIn(10), await savesIn(50)]).toEqual([1, 0])
+})
+
+test('soon replaces the older snapshot of a large view if an earlier run has applied deleteKey()', async () => {
+  const { wal, view, running, savesIn } = await startLargeView()
+  running.unsubscribe()
+  await wal.deleteKey('a', { cents: 0 })
+  await centsOf(view)
+  view.subscribe()
+  expect(await savesIn(10)).toBe(1)
+})
+
+test('saves a large view of a follower every 10 s', async () => {
+  const { wal, running, savesIn, initial, fileSystem } = await startLargeView()
+  running.unsubscribe()
+  const follower = await followWal(wal.directory, { encoding: json<Sale>(), fileSystem })
+  onTestFinished(() => follower.close())
+  const view = scanLog(follower, 'total', { initial, evolve: add, directory: '/views' })
+  view.subscribe()
+  await centsOf(view)
+  expect(await savesIn(10)).toBe(1)
+})
+
+test.each(['has failed', 'lacks space'])('fails health() for a view that %s', async fault => {
+  const { wal, save, savesIn } = await startLargeView()
+  if (fault === 'lacks space') save.mockRejectedValue(new WalError('WAL_NO_SPACE', 'full'))
+  else await wal.append(null as never)
+  await savesIn(fault === 'lacks space' ? 165 : 65)
+  expect(health(wal).reasons).toEqual([expect.stringContaining('total is stalled')])
 })
