@@ -1,10 +1,9 @@
 import { createHash, randomBytes } from 'node:crypto'
-import { isDeepStrictEqual } from 'node:util'
 import { isConsumerName } from '../../checkpoints/name.js'
 import { MAX_EPOCHS } from '../../codec/metadata/manifest.js'
-import type { Position } from '../../core/backend.js'
+import { reasonOf } from '../../core/errors.js'
 import { parsePosition } from '../../core/position.js'
-import { isMissing, isOutOfDescriptors } from '../../file-system/errno.js'
+import { isMissing } from '../../file-system/errno.js'
 import { assertNotLinked } from '../../file-system/linked-directory.js'
 import { readFile } from '../../file-system/transfer.js'
 import type { FileSystem } from '../../file-system/types.js'
@@ -20,26 +19,34 @@ import { erasuresOf } from './backlog.js'
 import type { ObjectInfo, RestorePoint, SnapshotRef } from './object.js'
 import { hasAllParts, isInHistory, partName, SNAPSHOTS_PREFIX } from './snapshots.js'
 
-/** The snapshot that the next complete point names. It is read at once, because its view deletes it two saves later. */
-interface Choice {
-  position: Position
-  savedAt: number
-  /** While this is unchanged, the snapshot and the entries after it give the same state as any later snapshot. */
-  context: string
-  content: Buffer | SnapshotRef
+/** The log's state, the oldest upload that it needs, and the header of the next upload. */
+interface Moment {
+  log: FollowView
+  base: number
+  info: ObjectInfo
 }
 
-/** Uploads a view's snapshot only if the archived one no longer serves. See snapshots.ts. */
+interface Uploaded {
+  snapshot: SnapshotRef
+  /** While this is unchanged, the snapshot and the entries after it give the same state as any later snapshot. */
+  context: string
+  /** The oldest upload that the entries after it need. */
+  base: number
+}
+
+/** Replaces the archived snapshots that no longer serve, in the background. Entries never wait for it. See snapshots.ts. */
 export class SnapshotUploader {
-  /** The views for which the last complete point had no usable snapshot. */
-  unprotected: string[] = []
+  /** By view. */
+  readonly problems = new Map<string, string>()
+  /** Never rejects. */
+  running: Promise<void> | undefined
   readonly #archive: Archive
   readonly #fs: FileSystem
   readonly #directory: string
   readonly #partBytes: number
   readonly #corruptPaths = new Set<string>()
-  #choices = new Map<string, Choice | undefined>()
-  #isSettled = true
+  readonly #uploaded = new Map<string, Uploaded>()
+  #views: string[] = []
 
   constructor(archive: Archive, fs: FileSystem, logDirectory: string, partBytes: number) {
     this.#archive = archive
@@ -48,51 +55,80 @@ export class SnapshotUploader {
     this.#partBytes = partBytes
   }
 
-  /** Chooses the snapshots for a point of `log`. Resolves to false if a save has overtaken it, so a later state is needed. */
-  async choose(log: FollowView, base: number): Promise<boolean> {
-    this.#isSettled = true
-    const choices = new Map<string, Choice | undefined>()
-    const views = (await this.#list(this.#directory.slice(0, -1))) ?? [...this.#choices.keys()]
-    for (const view of views.filter(isConsumerName)) {
-      const names = await this.#list(this.#directory + view)
-      const recent = names?.filter(name => (parseSnapshotIndex(name) ?? -1) >= log.firstIndex - 1)
-      // The log has left this view behind, so it cannot start here either.
-      if (recent?.length === 0) continue
-      const choice = await this.#chooseAmong(view, recent?.reverse() ?? [], log, base)
-      if (choice !== undefined && choice.position.index > log.lastIndex) this.#isSettled = false
-      choices.set(view, choice)
-    }
-    this.#choices = choices
-    return this.#isSettled
+  get hasViews(): boolean {
+    return this.#views.length > 0
   }
 
-  async #chooseAmong(view: string, names: string[], log: FollowView, base: number): Promise<Choice | undefined> {
-    const epochs = log.epochs.slice(-MAX_EPOCHS)
-    const fits = (position: Position) => position.index >= log.firstIndex - 1 && isInHistory(position, epochs)
-    const last = this.#choices.get(view)
-    const kept = last && fits(last.position) && (Buffer.isBuffer(last.content) || last.content.sequence >= base)
+  /** Finds the views, and starts the uploads that are due, unless some are running. */
+  async start(moment: Moment): Promise<void> {
+    const views: string[] = []
+    for (const view of ((await this.#list(this.#directory.slice(0, -1))) ?? this.#views).filter(isConsumerName))
+      if ((await this.#recentPaths(view, moment.log))?.length !== 0) views.push(view)
+    this.#views = views
+    for (const byView of [this.problems, this.#uploaded])
+      for (const view of byView.keys()) if (!views.includes(view)) byView.delete(view)
+    this.running ??= this.#updateAll(moment).finally(() => (this.running = undefined))
+  }
 
-    for (const path of names.map(name => `${this.#directory}${view}/${name}`)) {
-      if (this.#corruptPaths.has(path)) continue
+  /** Names the newest stored snapshots in `point`. If the log has passed one, lowers `base`, so that pruning keeps its entries. */
+  addTo(point: RestorePoint, previous: RestorePoint | undefined): RestorePoint {
+    const snapshots = new Map(previous?.snapshots)
+    let { base } = point
+    for (const view of new Set([...snapshots.keys(), ...this.#views])) {
+      const uploaded = this.#uploaded.get(view)
+      const reached = uploaded && uploaded.snapshot.position.index <= point.end.lastIndex ? uploaded : undefined
+      const snapshot = reached?.snapshot ?? snapshots.get(view) ?? null
+      snapshots.set(view, snapshot)
+      if (!point.partial && snapshot && isCurrent(snapshot, point.firstIndex, point.base)) continue
+      if (!point.partial && !this.#views.includes(view)) snapshots.delete(view)
+      else if (snapshot) base = Math.min(base, Math.max(reached?.base ?? 0, previous?.base ?? 1))
+    }
+    return { ...point, base, snapshots: [...snapshots] }
+  }
+
+  async #updateAll(moment: Moment): Promise<void> {
+    for (const view of this.#views) {
       try {
-        const { revision, encoding, savedAt, ...metadata } = await peekMetadata(this.#fs, path)
-        const position = parsePosition(metadata.position)!
-        if (!fits(position)) continue
-        // A restart may bring other code or a corrected state. After an erasure, a replay lacks entries.
-        const context = JSON.stringify([revision, encoding, epochs.at(-1)!.id, erasuresOf(log)])
-        if (kept && last.context === context) break
-
-        const read = await readSnapshot(this.#fs, path)
-        if ('metadata' in read)
-          return { position, savedAt: Math.trunc(savedAt), context, content: encodeSnapshot(read.metadata, read.state) }
-        this.#corruptPaths.add(path)
+        await this.#update(view, moment)
+        this.problems.delete(view)
       } catch (error) {
-        // A shortage of descriptors passes. Any other error could last, and must not keep entries from being shipped.
-        if (isOutOfDescriptors(error)) throw error
-        if (isMissing(error)) this.#isSettled = false
+        // A file is missing if its view has saved twice since the listing.
+        if (!isMissing(error)) this.problems.set(view, reasonOf(error))
       }
     }
-    return kept ? last : undefined
+  }
+
+  async #update(view: string, { log, base, info }: Moment): Promise<void> {
+    const epochs = log.epochs.slice(-MAX_EPOCHS)
+    const last = this.#uploaded.get(view)
+    for (const path of (await this.#recentPaths(view, log)) ?? []) {
+      if (this.#corruptPaths.has(path)) continue
+      const head = await peekMetadata(this.#fs, path).catch(error => (isMissing(error) ? Promise.reject(error) : null))
+      const position = head && parsePosition(head.position)
+      if (!position || !isInHistory(position, epochs)) continue
+      const { revision, encoding, savedAt } = head
+      // A restart may bring other code or a corrected state. After an erasure, a replay lacks entries.
+      const erasures = erasuresOf(log)
+      const context = JSON.stringify([revision, encoding, epochs.at(-1)!.id, erasures])
+      if (last?.context === context && isCurrent(last.snapshot, log.firstIndex, base)) return
+
+      const read = await readSnapshot(this.#fs, path)
+      if ('metadata' in read) {
+        const stored = await this.#store(encodeSnapshot(read.metadata, read.state), info)
+        const snapshot = { ...stored, position, erasures, savedAt: Math.trunc(savedAt) }
+        this.#uploaded.set(view, { snapshot, context, base })
+        return
+      }
+      this.#corruptPaths.add(path)
+    }
+    throw new Error('no snapshot is readable and fits the log')
+  }
+
+  /** Newest first. There is none if the log has left the view behind. */
+  async #recentPaths(view: string, { firstIndex }: FollowView): Promise<string[] | undefined> {
+    const names = await this.#list(this.#directory + view)
+    const recent = names?.filter(name => (parseSnapshotIndex(name) ?? -1) >= firstIndex - 1)
+    return recent?.reverse().map(name => `${this.#directory}${view}/${name}`)
   }
 
   /** Resolves to undefined if the directory is unreadable. */
@@ -101,46 +137,13 @@ export class SnapshotUploader {
       await assertNotLinked(this.#fs, path)
       return (await this.#fs.list(path)).toSorted()
     } catch (error) {
-      if (isOutOfDescriptors(error)) throw error
       return isMissing(error) || (error as NodeJS.ErrnoException).code === 'ENOTDIR' ? [] : undefined
     }
   }
 
-  /** Uploads what `point` needs, and resolves to its `snapshots`. A partial point keeps the start and snapshots of `previous`. */
-  async upload(point: RestorePoint, previous: RestorePoint | undefined, claim: ObjectInfo) {
-    const snapshots = new Map(previous?.snapshots)
-    for (const view of this.#choices.keys()) if (!snapshots.has(view)) snapshots.set(view, null)
-    if (point.partial) return [...snapshots]
-
-    const unprotected: string[] = []
-    for (const [view, archived] of snapshots) {
-      const choice = this.#choices.get(view)
-      if (choice !== undefined && choice.position.index <= point.end.lastIndex) {
-        choice.content = await this.#store(choice, archived, point, claim)
-        snapshots.set(view, choice.content)
-      } else if (this.#choices.has(view)) unprotected.push(view)
-      // The files may have been deleted by mistake, so the archived snapshot stays for as long as it fits.
-      else if (!archived || archived.sequence < point.base || archived.position.index < point.firstIndex - 1)
-        snapshots.delete(view)
-    }
-    this.unprotected = unprotected
-    return [...snapshots]
-  }
-
-  async #store(
-    { position, savedAt, content }: Choice,
-    archived: SnapshotRef | null,
-    { base, sequence }: RestorePoint,
-    claim: ObjectInfo,
-  ): Promise<SnapshotRef> {
-    if (!Buffer.isBuffer(content)) return content
-    // Otherwise a program that fails at every start would fill the archive with copies of one file.
-    const isSameFile = archived?.savedAt === savedAt && isDeepStrictEqual(archived.position, position)
-    if (isSameFile && archived.sequence >= base && (await hasAllParts(this.#archive, archived))) return archived
-
-    const info = { ...claim, first: sequence, last: sequence }
+  async #store(content: Buffer, info: ObjectInfo) {
     const { client, codec } = this.#archive
-    const name = { sequence, id: randomBytes(8).toString('hex') }
+    const name = { sequence: info.last, id: randomBytes(8).toString('hex') }
     const hash = createHash('sha256')
     const parts: number[] = []
     for (let start = 0; start < content.length; start += this.#partBytes) {
@@ -149,15 +152,19 @@ export class SnapshotUploader {
       hash.update(part)
       parts.push(part.length)
     }
-    return { ...name, position, savedAt, parts, sha256: hash.digest('hex') }
+    return { ...name, parts, sha256: hash.digest('hex') }
   }
 
   /** Makes the next upload replace the snapshots that the archive has lost. */
   async audit(): Promise<void> {
-    for (const choice of this.#choices.values())
-      if (choice && !Buffer.isBuffer(choice.content) && !(await hasAllParts(this.#archive, choice.content)))
-        choice.context = 'lost'
+    for (const uploaded of this.#uploaded.values())
+      if (!(await hasAllParts(this.#archive, uploaded.snapshot))) uploaded.context = 'lost'
   }
+}
+
+/** Whether the snapshot needs no entry and no upload that the log's own state does not need. */
+function isCurrent({ position, sequence }: SnapshotRef, firstIndex: number, base: number): boolean {
+  return position.index >= firstIndex - 1 && sequence >= base
 }
 
 /** Reads no state, and so verifies no checksum. snapshot-file.ts has the layout. */

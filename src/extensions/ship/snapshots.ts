@@ -76,7 +76,7 @@ async function findSnapshot(archive: Archive, plan: Plan, view: string): Promise
     const snapshot: SnapshotRef | null | undefined = new Map(point.snapshots).get(view)
     if (!snapshot) break
     if (snapshot.position.index <= plan.lastIndex && isInHistory(snapshot.position, plan.point.epochs)) return snapshot
-    point = await archive.findPoint(Math.min(snapshot.sequence, point.sequence) - 1, 'backward', each => !each.partial)
+    point = await archive.findPoint(Math.min(snapshot.sequence, point.sequence - 1), 'backward')
   }
   return undefined
 }
