@@ -13,6 +13,7 @@ import { lossAt, originIndex } from '../../core/position.js'
 import { type Archive, pad } from './archive.js'
 import { CorruptObject, decodeHeader, type RestorePoint, type SnapshotRef } from './object.js'
 import { type Plan, planFullHistory, survivingIndex, truncatePlan } from './plan.js'
+import { StoreError } from './store.js'
 
 /** Both in a log's directory and in an archive. */
 export const SNAPSHOTS_PREFIX = 'snapshots/'
@@ -38,7 +39,7 @@ export async function hasAllParts(archive: Archive, snapshot: SnapshotRef): Prom
   return true
 }
 
-/** Resolves to undefined if a part is missing or corrupt. */
+/** Resolves to undefined if a part is missing, corrupt or refused. */
 export async function readParts(archive: Archive, snapshot: SnapshotRef): Promise<Buffer[] | undefined> {
   const hash = createHash('sha256')
   const parts: Buffer[] = []
@@ -50,7 +51,7 @@ export async function readParts(archive: Archive, snapshot: SnapshotRef): Promis
       hash.update(parts[part]!)
     }
   } catch (error) {
-    if (!(error instanceof CorruptObject)) throw error
+    if (!(error instanceof CorruptObject || (error instanceof StoreError && error.kind === 'refused'))) throw error
   }
   return hash.digest('hex') === snapshot.sha256 ? parts : undefined
 }
@@ -64,11 +65,21 @@ export async function planSnapshots(archive: Archive, selected: Plan) {
   const snapshots = new Map<string, SnapshotRef | undefined>()
   for (const [view] of plan.point.snapshots ?? []) {
     const snapshot = await findSnapshot(archive, plan, view)
-    const next = snapshot === undefined ? originIndex(plan.point.epochs) : snapshot.position.index + 1
+    const next = (snapshot?.position.index ?? Infinity) + 1
     if (next < plan.firstIndex) plan = (await beginAt(archive, plan, next)) ?? plan
     snapshots.set(view, next < plan.firstIndex ? undefined : snapshot)
   }
-  return { plan, snapshots, isWhole: plan.firstIndex <= originIndex(plan.point.epochs) }
+  return { plan, snapshots }
+}
+
+/** Whether the plan has every entry that the view has counted after `snapshot`, or since the log began. */
+export function canReplay({ point, segments, firstIndex }: Plan, snapshot: SnapshotRef | undefined): boolean {
+  if (snapshot === undefined && firstIndex > originIndex(point.epochs)) return false
+  if (snapshot !== undefined && snapshot.erasures === point.erasures) return true
+  const later = segments
+    .flatMap(({ extents }) => extents)
+    .filter(({ end }) => end.lastIndex > (snapshot?.position.index ?? 0))
+  return later.every(({ stubsBefore }) => stubsBefore === undefined)
 }
 
 async function findSnapshot(archive: Archive, plan: Plan, view: string): Promise<SnapshotRef | undefined> {

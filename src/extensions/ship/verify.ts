@@ -14,7 +14,7 @@ import {
 import { uploadedAfter } from './backlog.js'
 import { checkSegment } from './intact.js'
 import { type Loss, lossesInPlan, type PlannedSegment, planRestore, unrepairedLosses } from './plan.js'
-import { hasAllParts, partName, planSnapshots, readParts, SNAPSHOTS_PREFIX } from './snapshots.js'
+import { canReplay, hasAllParts, partName, planSnapshots, readParts, SNAPSHOTS_PREFIX } from './snapshots.js'
 import type { ArchiveStore } from './store.js'
 import { prefetch, wrapStoreError } from './store-client.js'
 import type { ArchiveFinding, ArchiveReport, VerifyArchiveOptions } from './types.js'
@@ -99,10 +99,10 @@ async function checkNewestState(archive: Archive, lastSequence: number, read: Re
 
 async function checkViews(archive: Archive, lastSequence: number, { full }: VerifyArchiveOptions) {
   const plan = await planRestore(archive, await archive.newestPoint(lastSequence))
-  const { snapshots, isWhole } = await planSnapshots(archive, plan)
+  const { snapshots } = await planSnapshots(archive, plan)
   const findings: ArchiveFinding[] = []
   for (const [view, snapshot] of snapshots) {
-    if (snapshot ? await (full ? readParts : hasAllParts)(archive, snapshot) : isWhole) continue
+    if (snapshot ? await (full ? readParts : hasAllParts)(archive, snapshot) : canReplay(plan, undefined)) continue
     const message = `The archive ${archive.name} has no intact snapshot of the view '${view}' that fits its newest state. Restart the program that runs the view, and verify again after its next entry.`
     findings.push({ kind: 'missing', object: snapshot ? partName(snapshot, 0) : SNAPSHOTS_PREFIX, message })
   }
