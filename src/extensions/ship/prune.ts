@@ -11,6 +11,7 @@
  * run deletes the rest.
  */
 import { checkArgument, checkOptions, rules } from '../../core/validate.js'
+import { minimum } from '../../util/arrays.js'
 import { systemClock } from '../../util/clock.js'
 import {
   Archive,
@@ -104,7 +105,9 @@ export function planPrune(archive: Archive, windowStart: number | undefined): Pr
 
     const advances = oldest !== undefined && (expired.length > 0 || archive.holes().some(({ last }) => last < keepFrom))
     const marker = advances ? { sequence: keepFrom, time: oldest.time, firstIndex: oldest.firstIndex } : undefined
-    const parts = await partsBelow(archive, marker?.sequence ?? archive.firstSequence)
+    // Snapshots are uploaded one at a time, so no later point names one from before these.
+    const named = (oldest?.snapshots ?? []).flatMap(([, snapshot]) => snapshot?.sequence ?? [])
+    const parts = await partsBelow(archive, named.length > 0 ? minimum(named) : keepFrom)
     return { marker, objects: objects.sort((a, b) => a.last - b.last), parts }
   })
 }
