@@ -1,5 +1,6 @@
 import { builtin } from '../util/builtins.js'
 import type { HoldKind } from './backend.js'
+import { viewOfHold } from './view-name.js'
 
 /** The consumer name of a shipper's checkpoint. The end of the location is for people, and the hash makes it unique. */
 export function shipperName(archive: string): string {
@@ -15,5 +16,6 @@ export function isShipperName(name: string): boolean {
 
 /** The kind of hold that the checkpoint with this name has. */
 export function checkpointKind(name: string): HoldKind {
+  if (viewOfHold(name) !== undefined) return 'view'
   return isShipperName(name) ? 'stopped-shipper' : 'consumer'
 }

@@ -1,11 +1,11 @@
 import { DEFAULT_STALL_TIMEOUT_MS } from '../../consumers/state/state.js'
-import { WalError } from '../../core/errors.js'
 import { isClosing } from '../../core/status.js'
 import type { WalConsumer } from '../../core/types/consumers.js'
 import type { WalBase } from '../../core/types/log.js'
+import { viewHoldName } from '../../core/view-name.js'
 import type { View } from './options.js'
 
-/** Keeps the entries after a view's snapshot. It is the consumer of the view's name, unless the view has its own `directory`. */
+/** Keeps the entries after a view's snapshot. It is a consumer with a reserved name, unless the view has its own `directory`. */
 export class ViewHold<T, State> {
   readonly #wal: WalBase<T>
   readonly #view: View<T, State>
@@ -17,13 +17,14 @@ export class ViewHold<T, State> {
   constructor(wal: WalBase<T>, view: View<T, State>) {
     this.#wal = wal
     this.#view = view
-    if (view.directory === undefined) this.#consumer = wal.consumer(view.name, { stallTimeoutMs: Infinity })
+    if (view.directory === undefined)
+      this.#consumer = wal.consumer(viewHoldName(view.name), { stallTimeoutMs: Infinity })
   }
 
   /** Lets health() report the view if it stops saving. */
   watch(): void {
     if (this.#consumer === undefined || isClosing(this.#wal)) return
-    this.#watched ??= this.#wal.consumer(this.#view.name, { stallTimeoutMs: DEFAULT_STALL_TIMEOUT_MS })
+    this.#watched ??= this.#wal.consumer(viewHoldName(this.#view.name), { stallTimeoutMs: DEFAULT_STALL_TIMEOUT_MS })
   }
 
   unwatch(): void {
@@ -32,21 +33,12 @@ export class ViewHold<T, State> {
   }
 
   isAfter(index: number): boolean {
-    return this.#infos().some(({ checkpointIndex }) => checkpointIndex > index)
+    // `moveHold` moves an ordinary consumer of the writer.
+    const hold = this.#consumer?.name ?? this.#view.name
+    return this.#wal.consumers().some(({ name, checkpointIndex }) => name === hold && checkpointIndex > index)
   }
 
   async move(position: string): Promise<void> {
-    this.refuseReader()
     await (this.#consumer?.seek({ position }) ?? this.#view.moveHold?.(position))
-  }
-
-  refuseReader(): void {
-    if (!this.#infos().some(({ active }) => active)) return
-    const message = `scanLog() cannot move the consumer '${this.#view.name}', because its reader would skip entries. Give the view another name.`
-    throw new WalError('WAL_CONSUMER_ACTIVE', message)
-  }
-
-  #infos() {
-    return this.#wal.consumers().filter(({ name }) => name === this.#view.name)
   }
 }

@@ -10,8 +10,8 @@ import { ViewStorage } from './storage.js'
 /**
  * Like `scan()` over a log, but it resumes from a snapshot, so each entry counts once across restarts and crashes.
  *
- * - On a writer, its snapshots are in `snapshots/<name>/` of the log, and backups include them. The consumer `name` holds
- *   the entries after them, so use that name for nothing else.
+ * - On a writer, its snapshots are in `snapshots/<name>/` of the log, and backups include them. The consumer
+ *   `walrus.view.<name>` holds the entries after them.
  * - It runs while it has a subscriber. Subscribers share one state, and must not modify it.
  * - A subscriber's first state includes every entry that was committed before it subscribed, so
  *   `firstValueFrom(view.pipe(map(read)))` is a query. Without another subscriber, each query loads the whole state,
@@ -25,7 +25,7 @@ import { ViewStorage } from './storage.js'
  *   A subscription to a closed log completes without a state, so that `retry()` ends.
  *
  * Subscribers get the errors of `evolve`, of reads, of the snapshot store and of the hold. They also get `WAL_TRUNCATED`
- * at `truncateAfter()`, `WAL_CONSUMER_ACTIVE` if the hold is running, and a TypeError if `evolve` returns a promise or
+ * at `truncateAfter()`, and a TypeError if `evolve` returns a promise or
  * nothing. `retry()` then loads the snapshot again.
  *
  * @throws `WAL_INVALID_OPTION`, also if the log has `retention` and `holdForConsumers` does not list `name`, or if an earlier

@@ -34,7 +34,6 @@ export class ViewStorage<T, State> {
   }
 
   async load(): Promise<Snapshot<State>> {
-    this.hold.refuseReader()
     const snapshot = (await this.#view.snapshots.load(this.#wal)) ?? (await this.#create())
     if (snapshot.path !== this.#saved?.path) this.#saved = undefined
 

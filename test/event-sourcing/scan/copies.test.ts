@@ -76,5 +76,7 @@ test('a dry run shows which strategy of repair keeps a view', async () => {
 
 test('copyWal() says that it has left a view behind', async () => {
   const { open } = await setUp()
-  expect(await copyWal(await open(), await open('/copy'))).toMatchObject({ lostConsumers: [{ name: 'count' }] })
+  expect(await copyWal(await open(), await open('/copy'))).toMatchObject({
+    lostConsumers: [{ name: 'walrus.view.count' }],
+  })
 })

@@ -107,11 +107,13 @@ test.each([
   expect(() => scan()).toThrow(/wait for 'total'.*must list its name/)
 })
 
-test('does not move a consumer that is running', async () => {
+test('does not move a consumer of the same name', async () => {
   const { wal, scan } = await setUp()
-  const hold = wal.consumer('total')
-  void hold.run(() => {})
-  await expect(centsOf(scan())).rejects.toMatchObject({ code: 'WAL_CONSUMER_ACTIVE' })
+  const consumer = wal.consumer('total')
+  await wal.appendBatch(sales(2))
+  await consumer.seek(2)
+  expect(await centsOf(scan())).toBe(2)
+  expect(consumer.checkpointIndex).toBe(1)
 })
 
 test('runs beside another consumer that is running', async () => {
@@ -144,7 +146,7 @@ test('saves once for each interval, however many commits it has', async () => {
 test('has moved the hold before its first answer, and saves nothing for a second one', async () => {
   const { wal, snapshots, scan } = await setUp({ ...BOUNDED, startIndex: 100 })
   await wal.appendBatch(sales(5))
-  const hold = wal.consumer('total')
+  const hold = wal.consumer('walrus.view.total')
   const view = scan()
   await centsOf(view)
   expect(hold.checkpointIndex).toBe(104)
@@ -163,7 +165,7 @@ test('replaces the older snapshot when the log is idle', async () => {
 test('waits for the save of an earlier subscription, and fails if the log closes meanwhile', async () => {
   const { wal, scan } = await setUp()
   const gate = deferred<void>()
-  const seek = vi.spyOn(classOf(wal.consumer('total')), 'seek').mockReturnValue(gate.promise)
+  const seek = vi.spyOn(classOf(wal.consumer('walrus.view.total')), 'seek').mockReturnValue(gate.promise)
   const view = scan()
   const first = view.subscribe()
   await until(() => seek.mock.calls.length > 0)
@@ -181,7 +183,7 @@ test('emits its state if close() cuts its first save short', async () => {
   const { wal, scan } = await setUp()
   await wal.appendBatch(sales(3))
   const seek = () => wal.close().then(() => Promise.reject(new Error('closed')))
-  vi.spyOn(classOf(wal.consumer('total')), 'seek').mockImplementation(seek)
+  vi.spyOn(classOf(wal.consumer('walrus.view.total')), 'seek').mockImplementation(seek)
   expect(await lastValueFrom(scan())).toEqual({ cents: 3 })
 })
 
@@ -272,7 +274,7 @@ test('does not yield inside a chunk while evolve() takes no time', async () => {
 test('leaves a state unchanged until the code that has awaited it resumes', async () => {
   const { wal, scan } = await setUp()
   const seek = async () => void (await wal.appendBatch(Array(1000).fill({ cents: 1 })))
-  vi.spyOn(classOf(wal.consumer('total')), 'seek').mockImplementation(seek)
+  vi.spyOn(classOf(wal.consumer('walrus.view.total')), 'seek').mockImplementation(seek)
   const view = scan()
   const running = view.subscribe()
   const total = await firstValueFrom(view)
@@ -297,7 +299,7 @@ test('stops calling evolve() when its last subscriber leaves, and saves nothing'
 
 test('moves the hold back before it catches up from an older snapshot', async () => {
   const { wal, snapshots, scan, fileSystem } = await setUp(BOUNDED)
-  const hold = wal.consumer('total')
+  const hold = wal.consumer('walrus.view.total')
   await wal.appendBatch(sales(5))
   await snapshots.save(wal, 2, { cents: 2 })
   const { path, position } = await snapshots.save(wal, 5, { cents: 5 })
@@ -380,15 +382,6 @@ test.each([
   expect(await snapshots.load(wal)).toBeUndefined()
 })
 
-test('refuses a running hold even if it has nothing to save', async () => {
-  const { wal, scan } = await setUp()
-  const hold = wal.consumer('total')
-  const view = scan()
-  await centsOf(view)
-  void hold.run(() => {})
-  await expect(centsOf(view)).rejects.toMatchObject({ code: 'WAL_CONSUMER_ACTIVE' })
-})
-
 test.runIf(CAN_SHARE)('refuses a shared log', async () => {
   const directory = tempDirectory('scan')
   onTestFinished(() => rmSync(directory, { recursive: true }))
@@ -430,7 +423,7 @@ test('answers on a full disk, and moves its hold only once there is space', asyn
   await snapshots.save(wal, 0, { cents: 0 })
   await wal.appendBatch(sales(5))
   fileSystem.capacityBytes = fileSystem.usedBytes
-  const hold = wal.consumer('total')
+  const hold = wal.consumer('walrus.view.total')
   const view = scan({ saveIntervalMs: 1 })
   view.subscribe()
   expect([await centsOf(view), hold.checkpointIndex]).toEqual([5, 0])
@@ -510,7 +503,7 @@ test('makes compact() wait for its next save', async () => {
   const view = scan()
   await wal.append({ cents: 1 }, { key: 'a' })
   await wal.deleteKey('a', { cents: 0 })
-  expect(await wal.compact()).toMatchObject({ erasedEntries: 0, heldBy: ["consumer 'total'"] })
+  expect(await wal.compact()).toMatchObject({ erasedEntries: 0, heldBy: ["view 'total'"] })
   await centsOf(view)
   expect(await wal.compact()).toMatchObject({ erasedEntries: 1, heldBy: [] })
 })
@@ -521,7 +514,7 @@ test.each(['delete', 'start', 'end'] as const)('keeps its total after a "%s" of 
   await wal.appendBatch(sales(2))
   await centsOf(view)
   await wal.appendBatch(sales(3))
-  await (change === 'delete' ? wal.deleteConsumer('total') : wal.consumer('total').seek(change))
+  await (change === 'delete' ? wal.deleteConsumer('walrus.view.total') : wal.consumer('walrus.view.total').seek(change))
   expect(await centsOf(view)).toBe(5)
   expect(wal.consumers()).toMatchObject([{ checkpointIndex: 5 }])
 })

@@ -21,7 +21,7 @@ async function logWithView(options: ShipOptions = {}, state = 'first') {
     await new Promise(resolve => setTimeout(resolve, 2)) // The file's name has the real time.
     const saved = await snapshotsOf(wal, revision).save(wal, wal.lastIndex, text)
     await snapshotsOf(wal, revision).prune(wal, { keep: 1 })
-    await wal.consumer('daily').seek({ position: saved.position })
+    await wal.consumer('walrus.view.daily').seek({ position: saved.position })
     return saved
   }
   const restoredState = async (restore?: RestoreOptions, revision?: number) => {
@@ -46,7 +46,7 @@ describe("a view's snapshot", () => {
     await save('second')
     await trim(11)
     expect(parts()).toHaveLength(1)
-    expect((await fixture.restored()).consumer('daily').checkpointIndex).toBe(10)
+    expect((await fixture.restored()).consumer('walrus.view.daily').checkpointIndex).toBe(10)
     await trim(12)
     expect(await restoredState()).toBe('second')
     expect(await restoredState({ index: 15 })).toBe('first')
@@ -130,7 +130,7 @@ describe("a view's snapshot", () => {
   it.each(['abandoned', 'deleted'])('stays for as long as it fits if it is %s', async kind => {
     const { fixture, wal, store, path, trim, restoredState } = await logWithView()
     if (kind === 'deleted') fixture.fs.remove(path)
-    await wal.deleteConsumer('daily')
+    await wal.deleteConsumer('walrus.view.daily')
     await fill(wal, 10)
     await trim(11)
     expect(await restoredState()).toBe('first')
