@@ -1,9 +1,11 @@
 // Describes and seeks consumers for the CLI and the inspector.
-import { describeError } from '../../core/errors.js'
+
+import { describeError, WalError } from '../../core/errors.js'
 import { isShipperName } from '../../core/shipper-name.js'
 import type { ConsumerInfo, RetryingKey } from '../../core/types/consumers.js'
 import type { WalBase } from '../../core/types/log.js'
 import type { WriterInfo } from '../../core/types/reports.js'
+import { viewAdvice, viewOfHold } from '../../core/view-name.js'
 import { systemClock } from '../../util/clock.js'
 import { withClosing } from '../../util/promises.js'
 import { timestampAfter } from './stored-entries.js'
@@ -71,5 +73,7 @@ function withErrorText<T extends { error?: unknown }>({ error, ...rest }: T): Wi
 }
 
 export async function seekConsumer(reader: WalBase<unknown>, name: string, to: SeekTarget): Promise<void> {
+  const view = viewOfHold(name)
+  if (view !== undefined) throw new WalError('WAL_UNSUPPORTED', viewAdvice(view))
   await withClosing(reader.consumer(name), consumer => consumer.seek(to))
 }

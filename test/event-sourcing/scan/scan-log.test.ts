@@ -514,7 +514,9 @@ test.each(['delete', 'start', 'end'] as const)('keeps its total after a "%s" of 
   await wal.appendBatch(sales(2))
   await centsOf(view)
   await wal.appendBatch(sales(3))
-  await (change === 'delete' ? wal.deleteConsumer('walrus.view.total') : wal.consumer('walrus.view.total').seek(change))
+  await (change === 'delete'
+    ? expect(wal.deleteConsumer('walrus.view.total')).rejects.toThrow('Only if it is retired')
+    : wal.consumer('walrus.view.total').seek(change))
   expect(await centsOf(view)).toBe(5)
   expect(wal.consumers()).toMatchObject([{ checkpointIndex: 5 }])
 })

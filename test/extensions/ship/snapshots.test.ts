@@ -1,3 +1,4 @@
+import { dirname } from 'node:path'
 import { describe, expect, it, vi } from 'vitest'
 import { type RestoreOptions, type ShipOptions, verifyArchive } from '../../../src/extensions/ship/index.js'
 import { decodeHeader, ObjectCodec } from '../../../src/extensions/ship/object.js'
@@ -130,7 +131,9 @@ describe("a view's snapshot", () => {
   it.each(['abandoned', 'deleted'])('stays for as long as it fits if it is %s', async kind => {
     const { fixture, wal, store, path, trim, restoredState } = await logWithView()
     if (kind === 'deleted') fixture.fs.remove(path)
+    await fixture.fs.rename(dirname(path), '/retired')
     await wal.deleteConsumer('walrus.view.daily')
+    await fixture.fs.rename('/retired', dirname(path))
     await fill(wal, 10)
     await trim(11)
     expect(await restoredState()).toBe('first')
