@@ -1,8 +1,10 @@
+import { listConsumers } from '../checkpoints/checkpoint-directory.js'
 import type { LogHistory } from '../core/backend.js'
 import { divergenceAt, originIndex, parsePosition } from '../core/position.js'
 import type { Finding } from '../core/types/reports.js'
+import { viewOfHold } from '../core/view-name.js'
 import type { FileSystem } from '../file-system/types.js'
-import { SNAPSHOTS_NAME } from '../segments/model/name.js'
+import { CONSUMERS_NAME, SNAPSHOTS_NAME } from '../segments/model/name.js'
 import { OpenSnapshots, snapshotFinding } from '../segments/snapshots/open-snapshots.js'
 import { decodeSnapshot, isSnapshotOf, type SnapshotMetadata } from '../segments/snapshots/snapshot-file.js'
 import { withClosing } from '../util/promises.js'
@@ -13,6 +15,9 @@ type CheckFit = (history: LogHistory, lastIndex: number) => Finding[]
 /** Reads a log's snapshots. If its writer may be running, find `firstIndex` before this call, and the last index after it. */
 export async function examineSnapshots(fs: FileSystem, directory: string, firstIndex: number): Promise<CheckFit> {
   const views = new Map<string, SnapshotMetadata[]>()
+  // A hold proves that its view has saved, even if the folder is gone. examineCheckpoints() reports an error.
+  const consumers = await listConsumers(fs, `${directory}/${CONSUMERS_NAME}`).catch(() => [])
+  for (const view of consumers.flatMap(name => viewOfHold(name) ?? [])) views.set(view, [])
   const damage = await withClosing(new OpenSnapshots(fs, directory), async snapshots => {
     for (const [name, files] of snapshots.views) {
       views.set(name, [])
@@ -31,7 +36,7 @@ export async function examineSnapshots(fs: FileSystem, directory: string, firstI
     const misfits = [...views].flatMap(([name, intact]) => {
       const problem = findMisfit(intact, history, firstIndex, lastIndex)
       if (problem === undefined) return []
-      const advice = 'so its view cannot start. Delete this directory only if the view is retired.'
+      const advice = 'so its view cannot start. See walrus-wal/docs/guides/projections.md#recovering-a-view'
       return snapshotFinding(`${directory}/${SNAPSHOTS_NAME}/${name}`, `${problem}, ${advice}`)
     })
     return [...damage, ...misfits]

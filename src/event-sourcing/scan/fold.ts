@@ -18,6 +18,8 @@ export interface StateAt<State> {
   readonly index: number
   /** No entry after this one has deleted a key. */
   readonly deletionIndex: number
+  /** The last entry of this run that lets compact() erase earlier ones. */
+  readonly erasureIndex?: number
 }
 
 /** Applies the entries after a snapshot to its state. Once a call has rejected, that state is unusable. */
@@ -32,6 +34,7 @@ export class Fold<T, State> {
   #state: State
   #appliedIndex: number
   #deletionIndex: number
+  #erasureIndex = 0
   /** The end of the last chunk. It can be beyond that chunk's last entry, because reads leave out erased and lost ones. */
   #readIndex: number
   #unapplied: readonly Entry<T>[] = []
@@ -81,7 +84,12 @@ export class Fold<T, State> {
     if (failure !== undefined) throw failure
 
     while (this.#appliedIndex < goal && (await this.waitForEntries())) await this.#applyUpTo(goal)
-    return { state: this.#state, index: this.#appliedIndex, deletionIndex: this.#deletionIndex }
+    return {
+      state: this.#state,
+      index: this.#appliedIndex,
+      deletionIndex: this.#deletionIndex,
+      erasureIndex: this.#erasureIndex,
+    }
   }
 
   async #applyUpTo(goal: number): Promise<void> {
@@ -95,6 +103,7 @@ export class Fold<T, State> {
       if (this.#state === undefined) throw noStateError(entry.index)
       this.evolvingIndex = undefined
       if (entry.firstVersion !== undefined && entry.firstVersion > entry.version!) this.#deletionIndex = entry.index
+      if (entry.firstVersion !== undefined) this.#erasureIndex = entry.index
       count++
       const pause = this.#budget.pause()
       if (pause) await pause

@@ -4,8 +4,6 @@ import { internalsOf, localLogRule } from '../../core/internals.js'
 import type { Encoding, Entry } from '../../core/types/entries.js'
 import type { WalBase } from '../../core/types/log.js'
 import { checkArgument, checkOptions, invalidOption, rules } from '../../core/validate.js'
-import { assertNotLinkedSync } from '../../file-system/linked-directory.js'
-import type { FileSystem } from '../../file-system/types.js'
 import { SNAPSHOTS_NAME } from '../../segments/model/name.js'
 import { type SnapshotStore, snapshotStore, storeRules, storesOfViews } from '../snapshots/store.js'
 
@@ -58,8 +56,6 @@ export function resolveView<T, State>(
   const { log, fileSystem, guardedFileSystem } = internalsOf(wal)!
   const { revision, encoding, directory = `${wal.directory}/${SNAPSHOTS_NAME}` } = options
   const path = `${directory}/${name}`
-  // A backup follows no link.
-  if (guardedFileSystem) for (const own of [directory, path]) assertNotLinkedSync(fileSystem as FileSystem, own)
   const snapshots = snapshotStore(path, { revision, encoding, fileSystem: guardedFileSystem ?? fileSystem })
   claimName(wal, name)
   storesOfViews.add(snapshots)

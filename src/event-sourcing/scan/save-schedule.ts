@@ -2,6 +2,7 @@ import { type Subscription, timer } from 'rxjs'
 import { internalsOf } from '../../core/internals.js'
 import { isClosing } from '../../core/status.js'
 import type { WalBase } from '../../core/types/log.js'
+import { viewHoldName } from '../../core/view-name.js'
 import type { StateAt } from './fold.js'
 import type { View } from './options.js'
 import type { ViewStorage } from './storage.js'
@@ -87,7 +88,7 @@ export class SaveSchedule<T, State> {
 
   /** The hold of a view that has caught up, and whose last save has succeeded, lags on purpose. health() must pass. */
   #reportProgress(): void {
-    if (this.#storage.saved) internalsOf(this.#wal)!.consumers.recordProgress(this.#view.name)
+    if (this.#storage.saved) internalsOf(this.#wal)!.consumers.recordProgress(viewHoldName(this.#view.name))
   }
 
   #needsSave(index: number): boolean {

@@ -76,14 +76,16 @@ export class ViewStorage<T, State> {
    * Encodes the state synchronously. close() can make a step fail, which is no error: it leaves what a crash would.
    * With `mayPostpone`, the same goes for a full disk.
    */
-  async save({ state, index }: StateAt<State>, { mayPostpone = true } = {}): Promise<void> {
+  async save({ state, index, erasureIndex = 0 }: StateAt<State>, { mayPostpone = true } = {}): Promise<void> {
     const wal = this.#wal
     const { snapshots } = this.#view
     this.#saved = undefined
     try {
       const { position, path, bytes, retainFrom } = await this.#write(async () => {
         const saved = await snapshots.save(wal, index, state)
-        return { ...saved, ...(await snapshots.prune(wal)) }
+        const pruned = await snapshots.prune(wal)
+        // Once the hold has passed a deletion, an earlier snapshot has erased data, and may lack entries to replay.
+        return { ...saved, ...(pruned.retainFrom > erasureIndex ? pruned : await snapshots.prune(wal, { keep: 1 })) }
       })
       await this.hold.move(position)
       this.#saved = { index, path, bytes, oldestIndex: retainFrom - 1 }

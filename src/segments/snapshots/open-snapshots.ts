@@ -1,6 +1,7 @@
 import { basename } from 'node:path'
 import { reasonOf } from '../../core/errors.js'
 import type { Finding } from '../../core/types/reports.js'
+import { CONSUMER_NAME } from '../../core/validate.js'
 import { isMissing } from '../../file-system/errno.js'
 import { assertNotLinkedSync } from '../../file-system/linked-directory.js'
 import { syncDirectory } from '../../file-system/sync-directory.js'
@@ -74,10 +75,11 @@ export class OpenSnapshots {
     try {
       assertNotLinkedSync(this.#fs, directory)
       const names = this.#fs.listSync!(directory)
-      return names.filter(name => !name.startsWith('.')).sort()
+      return names.filter(name => CONSUMER_NAME.test(name)).sort()
     } catch (error) {
-      if (!isMissing(error)) this.#report(directory, error)
-      return undefined
+      if (isMissing(error) || (error as NodeJS.ErrnoException).code === 'ENOTDIR') return undefined
+      this.#report(directory, error)
+      return []
     }
   }
 
