@@ -26,9 +26,9 @@ interface RetainedPart {
 
 /**
  * These need no repair of the log. A gap is the result of a repair, recovery discards a torn write, and a checkpoint
- * affects only its consumer, which health() reports as stopped.
+ * affects only its consumer, which health() reports as stopped. A snapshot affects only its view.
  */
-const IGNORED_KINDS: readonly (CorruptionKind | undefined)[] = ['gap', 'torn', 'checkpoint']
+const IGNORED_KINDS: readonly (CorruptionKind | undefined)[] = ['gap', 'torn', 'checkpoint', 'snapshot']
 
 /**
  * Remembers where an open log has met corruption, so that health() keeps failing after the call that met it.

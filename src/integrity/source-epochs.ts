@@ -1,5 +1,4 @@
 import type { Epoch, Format } from '../codec/record/format.js'
-import type { LogHistory } from '../core/backend.js'
 import type { FileSystem } from '../file-system/types.js'
 import { mergeEpochs } from '../segments/model/epoch.js'
 import { readEpochs } from '../segments/reading/epoch-records.js'
@@ -14,12 +13,6 @@ export function collectEpochs(fs: FileSystem, { survey, lineage, results }: LogE
   const linked = lineage.links.flatMap(({ file: { header } }) => [header.epochBefore ?? header.epoch, header.epoch])
   const recorded = results.flatMap(result => readSegmentEpochs(fs, format, result))
   return mergeEpochs(linked, recorded, watermark === undefined ? [] : [watermark.epoch], manifest.epochs)
-}
-
-/** The history of an examined log, and its last index. */
-export function historyOf(fs: FileSystem, examined: LogExamination): [LogHistory, number] {
-  const history = { logId: examined.survey.manifest.logId, epochs: collectEpochs(fs, examined) }
-  return [history, examined.report.segments.at(-1)?.lastIndex ?? 0]
 }
 
 /** Unreadable epoch records are skipped. Positions in those epochs are later reported as lost. */

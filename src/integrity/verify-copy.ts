@@ -1,13 +1,13 @@
 import { WalError } from '../core/errors.js'
 import type { Finding, VerifyOptions } from '../core/types/reports.js'
 import type { FileSystem } from '../file-system/types.js'
+import type { LogOfViews } from '../segments/snapshots/lost-views.js'
 import { examineLog } from './examine.js'
-import { historyOf } from './source-epochs.js'
-import { examineSnapshots } from './verify-snapshots.js'
+import { extentOf } from './verify-snapshots.js'
 
 /**
  * Verifies every segment of a backup before it is published. It reads the copy, so it also covers segments that were
- * cloned or hard-linked, whose bytes nothing else has read. Resolves to the findings about the snapshots of views.
+ * cloned or hard-linked, whose bytes nothing else has read. Resolves to what the copy contains.
  *
  * @throws WAL_CORRUPT if the source has the same defect, and otherwise WAL_IO, because an intact log needs no repair.
  */
@@ -15,13 +15,12 @@ export async function verifyCopy(
   fs: FileSystem,
   { source, copy }: { source: string; copy: string },
   options: VerifyOptions,
-): Promise<Finding[]> {
+): Promise<LogOfViews> {
   const examined = await examineLog(fs, copy, options)
-  const checkFit = await examineSnapshots(fs, copy, examined.lineage.firstIndex)
 
   // A gap that a repair declared is part of a valid log.
   const finding = examined.report.findings.find(({ kind }) => kind !== 'gap')
-  if (finding === undefined) return checkFit(...historyOf(fs, examined))
+  if (finding === undefined) return extentOf(fs, examined)
 
   const inSource = (text: string) => text.split(copy).join(source)
   const { message, ...details } = finding

@@ -1,90 +1,130 @@
 import { basename } from 'node:path'
 import { reasonOf } from '../../core/errors.js'
 import type { Finding } from '../../core/types/reports.js'
-import { CONSUMER_NAME } from '../../core/validate.js'
 import { isMissing } from '../../file-system/errno.js'
-import { assertNotLinkedSync } from '../../file-system/linked-directory.js'
 import { syncDirectory } from '../../file-system/sync-directory.js'
 import { makeDirectory } from '../../file-system/sync-parent.js'
-import { readWhole, writeAndClose } from '../../file-system/transfer.js'
+import { writeFully } from '../../file-system/transfer.js'
 import type { File, FileSystem } from '../../file-system/types.js'
+import { withClosing } from '../../util/promises.js'
 import { SNAPSHOTS_NAME } from '../model/name.js'
-import { parseSnapshotIndex } from './snapshot-file.js'
+import { checkSnapshot, type OnPiece, type SnapshotMetadata } from './snapshot-file.js'
+import { type ListedSnapshot, listSnapshotsSync, listViewsSync, viewDirectory } from './snapshot-folder.js'
 
 /** A view can prune a file between the listing and the open. Both calls block, so that this is rare. */
 const ATTEMPTS = 100
 
-/** The files in `snapshots/<name>/` of a log at one moment. They are open, so they stay readable when a view prunes them. */
+export interface OpenSnapshot extends ListedSnapshot {
+  file: File
+  bytes: number
+  /** Set once the file has been read and found intact. */
+  metadata?: SnapshotMetadata
+}
+
+/** Gets the size of each piece that was read, and throws to abort. */
+export type OnBytes = (bytes: number) => void
+
+/**
+ * The snapshots of a log at one moment. The files are open, so they stay readable when a view prunes them. Call either
+ * check() or copyTo(), once.
+ */
 export class OpenSnapshots {
-  /** By the name of the view, oldest first. */
-  readonly views = new Map<string, File[]>()
-  /** What could not be read. It is not thrown, because one view must not prevent the backup of a log. */
+  /** By the name of the view, newest first. It has each folder that has snapshots, or that cannot be listed. */
+  readonly views = new Map<string, OpenSnapshot[]>()
+  /** What is damaged or cannot be read. It is not thrown, because one view must not prevent the backup of a log. */
   readonly findings: Finding[] = []
   readonly #fs: FileSystem
+  readonly #directory: string
 
   constructor(fs: FileSystem, logDirectory: string) {
     this.#fs = fs
-    const root = `${logDirectory}/${SNAPSHOTS_NAME}`
-    for (const name of this.#list(root) ?? []) {
-      const files = this.#openFiles(`${root}/${name}`)
-      if (files !== undefined) this.views.set(name, files)
-    }
+    this.#directory = logDirectory
+    const views = this.#try(`${logDirectory}/${SNAPSHOTS_NAME}`, () => listViewsSync(fs, logDirectory))
+    for (const view of views ?? []) this.#openView(view, 1)
   }
 
-  read(file: File): Promise<Buffer | undefined> {
-    return readWhole(file).catch(error => void this.#report(file.path, error))
+  get bytes(): number {
+    return this.#all.reduce((sum, { bytes }) => sum + bytes, 0)
   }
 
-  /** Also copies a file that is corrupt or does not fit, because it may be the only record of its state. */
-  async copyTo(logDirectory: string): Promise<void> {
-    for (const [name, files] of this.views) {
-      const to = `${logDirectory}/${SNAPSHOTS_NAME}/${name}`
+  get intactCount(): number {
+    return this.#all.filter(({ metadata }) => metadata !== undefined).length
+  }
+
+  async check(onRead?: OnBytes): Promise<void> {
+    for (const snapshot of this.#all) await this.#read(snapshot, piece => onRead?.(piece.length))
+  }
+
+  /** Also copies what it can read of a file that is damaged or does not fit, which may be the only record of its state. */
+  async copyTo(logDirectory: string, onCopied?: OnBytes): Promise<void> {
+    for (const [view, snapshots] of this.views) {
+      const to = viewDirectory(logDirectory, view)
       await makeDirectory(this.#fs, to)
-      for (const file of files) {
-        const bytes = await this.read(file)
-        if (bytes !== undefined)
-          await writeAndClose(await this.#fs.open(`${to}/${basename(file.path)}`, 'create'), bytes)
-      }
+      for (const snapshot of snapshots) await this.#copy(snapshot, `${to}/${basename(snapshot.path)}`, onCopied)
       await syncDirectory(this.#fs, to)
     }
   }
 
   async close(): Promise<void> {
-    for (const files of this.views.values()) for (const file of files.splice(0)) await file.close()
+    await Promise.all(this.#all.map(({ file }) => file.close()))
   }
 
-  #openFiles(directory: string, attempt = 1): File[] | undefined {
-    const names = this.#list(directory)
-    if (names === undefined) return undefined
-    const files: File[] = []
-    for (const name of names) {
+  get #all(): OpenSnapshot[] {
+    return [...this.views.values()].flat()
+  }
+
+  async #copy(snapshot: OpenSnapshot, to: string, onCopied: OnBytes | undefined): Promise<void> {
+    await withClosing(await this.#fs.open(to, 'create'), async target => {
+      await this.#read(snapshot, async (piece, offset) => {
+        await writeFully(target, piece, offset)
+        onCopied?.(piece.length)
+      })
+      await target.sync()
+    })
+  }
+
+  async #read(snapshot: OpenSnapshot, onPiece: OnPiece): Promise<void> {
+    const result = await checkSnapshot(snapshot.file, snapshot.bytes, onPiece)
+    if ('metadata' in result) snapshot.metadata = result.metadata
+    else if ('readError' in result) this.#reportUnreadable(snapshot.path, result.readError)
+    else this.findings.push(snapshotFinding(snapshot.path, `is unusable: ${result.problem}.`))
+  }
+
+  #openView(view: string, attempt: number): void {
+    const directory = viewDirectory(this.#directory, view)
+    const listed = this.#try(directory, () => listSnapshotsSync(this.#fs, this.#directory, view))
+    if (listed?.length === 0) return
+
+    const opened: OpenSnapshot[] = []
+    for (const snapshot of listed ?? []) {
       try {
-        if (parseSnapshotIndex(name) !== undefined) files.push(this.#fs.openSync(`${directory}/${name}`))
+        const file = this.#fs.openSync(snapshot.path)
+        opened.push({ ...snapshot, file, bytes: file.initialSize ?? file.sizeSync() })
       } catch (error) {
         if (isMissing(error) && attempt < ATTEMPTS) {
-          for (const file of files) file.closeSync()
-          return this.#openFiles(directory, attempt + 1)
+          for (const { file } of opened) file.closeSync()
+          this.#openView(view, attempt + 1)
+          return
         }
-        this.#report(`${directory}/${name}`, error)
+        this.#reportUnreadable(snapshot.path, error)
       }
     }
-    return files
+    this.views.set(view, opened)
   }
 
-  #list(directory: string): string[] | undefined {
+  #try<Result>(path: string, read: () => Result): Result | undefined {
     try {
-      assertNotLinkedSync(this.#fs, directory)
-      const names = this.#fs.listSync!(directory)
-      return names.filter(name => CONSUMER_NAME.test(name)).sort()
+      return read()
     } catch (error) {
-      if (isMissing(error) || (error as NodeJS.ErrnoException).code === 'ENOTDIR') return undefined
-      this.#report(directory, error)
-      return []
+      this.#reportUnreadable(path, error)
+      return undefined
     }
   }
 
-  #report(path: string, error: unknown): void {
-    this.findings.push(snapshotFinding(path, `cannot be read, so a copy of the log lacks it: ${reasonOf(error)}.`))
+  #reportUnreadable(path: string, error: unknown): void {
+    const isLink = (error as NodeJS.ErrnoException).code === 'ELOOP'
+    const reason = isLink ? 'it is a symbolic link' : reasonOf(error)
+    this.findings.push(snapshotFinding(path, `cannot be read or copied: ${reason}.`))
   }
 }
 

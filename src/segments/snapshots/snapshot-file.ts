@@ -1,17 +1,18 @@
 import { dirname } from 'node:path'
 import { crc32 } from '../../codec/bytes/crc32.js'
-import type { LogHistory } from '../../core/backend.js'
-import { entryIdAt, parsePosition } from '../../core/position.js'
+import { reasonOf } from '../../core/errors.js'
+import { parsePosition } from '../../core/position.js'
 import { removeFile } from '../../file-system/remove-file.js'
 import { renameFile } from '../../file-system/rename.js'
 import { prepareDirectorySync } from '../../file-system/sync-directory.js'
 import { createTempFile } from '../../file-system/temp-file.js'
-import { readWhole, writeAndClose } from '../../file-system/transfer.js'
-import type { FileSystem } from '../../file-system/types.js'
+import { readFully, readWhole, writeAndClose } from '../../file-system/transfer.js'
+import type { File, FileSystem } from '../../file-system/types.js'
 import { withClosing } from '../../util/promises.js'
+import { isNumber, parseJson, shapeOf } from '../../util/shape.js'
 
 /*
- * A snapshot. Little endian.
+ * A snapshot, as docs/reference/format.md specifies it. Little endian.
  *
  *   0          8             12          16               20
  *   | WALRUSSN | version u32 | CRC-32 of what follows u32 | length of the metadata u32 | metadata, JSON | state |
@@ -21,6 +22,7 @@ const VERSION = 2
 const CRC_OFFSET = 12
 const LENGTH_OFFSET = 16
 const BODY_OFFSET = 20
+const PIECE_BYTES = 1 << 20
 
 export interface SnapshotMetadata {
   /** The log that the state was derived from. */
@@ -34,11 +36,13 @@ export interface SnapshotMetadata {
   savedAt: number
 }
 
-/** A repair gives the log a new id, but keeps its epochs, whose ids are random too. */
-export function isSnapshotOf({ logId, position }: SnapshotMetadata, history: LogHistory, lastIndex: number): boolean {
-  const { index } = parsePosition(position)!
-  return logId === history.logId || (index <= lastIndex && entryIdAt(index, history.epochs) === position)
-}
+const isString = (value: unknown) => typeof value === 'string'
+const isMetadata = /* @__PURE__ */ shapeOf<Omit<SnapshotMetadata, 'revision'>>({
+  logId: isString,
+  position: value => isString(value) && parsePosition(value) !== undefined,
+  encoding: isString,
+  savedAt: isNumber,
+})
 
 /** File names sort by index, then by time. */
 export function snapshotName(index: number, savedAt: number): string {
@@ -77,20 +81,66 @@ function encodeHead(metadata: SnapshotMetadata, state: Uint8Array): Buffer {
  * Corruption is returned as a `problem` instead of being thrown. A routine problem needs nobody's attention. A file with
  * a `readError` may be intact.
  */
-export type ReadResult =
-  | { metadata: SnapshotMetadata; state: Buffer; bytes: number }
-  | { problem: string; isRoutine?: boolean; readError?: unknown }
+type Problem = { problem: string; isRoutine?: boolean; readError?: unknown }
+export type ReadResult = { metadata: SnapshotMetadata; state: Buffer; bytes: number } | Problem
+export type MetadataResult = { metadata: SnapshotMetadata } | Problem
 
 export function decodeSnapshot(bytes: Buffer): ReadResult {
-  if (bytes.length < BODY_OFFSET || !bytes.subarray(0, MAGIC.length).equals(MAGIC))
-    return { problem: 'not a snapshot file' }
-  const version = bytes.readUInt32LE(MAGIC.length)
+  const head = decodeHead(bytes, extendChecksum(0, bytes, 0))
+  return 'problem' in head ? head : { ...head, state: bytes.subarray(stateOffset(bytes)), bytes: bytes.length }
+}
+
+/** `checksum` is what the file's content gives, or undefined if the state was not read. */
+function decodeHead(head: Buffer, checksum: number | undefined): MetadataResult {
+  if (!hasMagic(head)) return { problem: 'not a snapshot file' }
+  const version = head.readUInt32LE(MAGIC.length)
   if (version !== VERSION) return { problem: `unsupported format version ${version}` }
-  if (bytes.readUInt32LE(CRC_OFFSET) !== crc32(bytes, LENGTH_OFFSET, bytes.length))
-    return { problem: 'checksum mismatch' }
-  const end = BODY_OFFSET + bytes.readUInt32LE(LENGTH_OFFSET)
-  const metadata = JSON.parse(bytes.toString('utf8', BODY_OFFSET, end)) as SnapshotMetadata
-  return { metadata, state: bytes.subarray(end), bytes: bytes.length }
+  if (checksum !== undefined && checksum !== head.readUInt32LE(CRC_OFFSET)) return { problem: 'checksum mismatch' }
+  const metadata = parseJson(head.subarray(BODY_OFFSET, stateOffset(head)))
+  return isMetadata(metadata) ? { metadata: metadata as SnapshotMetadata } : { problem: 'invalid metadata' }
+}
+
+function hasMagic(head: Buffer): boolean {
+  return head.length >= BODY_OFFSET && head.subarray(0, MAGIC.length).equals(MAGIC)
+}
+
+function stateOffset(head: Buffer): number {
+  return BODY_OFFSET + head.readUInt32LE(LENGTH_OFFSET)
+}
+
+/** `piece` begins at `offset` in its file. */
+function extendChecksum(checksum: number, piece: Buffer, offset: number): number {
+  const start = Math.max(0, LENGTH_OFFSET - offset)
+  return start < piece.length ? crc32(piece, start, piece.length, checksum) : checksum
+}
+
+async function readHead(file: File, size: number): Promise<Buffer> {
+  const fixed = await readWhole(file, BODY_OFFSET)
+  return hasMagic(fixed) && stateOffset(fixed) <= size ? readWhole(file, stateOffset(fixed)) : fixed
+}
+
+/** Reads no state, and so verifies no checksum. */
+export async function peekSnapshot(fs: FileSystem, path: string): Promise<MetadataResult> {
+  const head = await withClosing(await fs.open(path, 'read'), async file => readHead(file, await file.size()))
+  return decodeHead(head, undefined)
+}
+
+/** The memory of `piece` is used again for the next one. */
+export type OnPiece = (piece: Buffer, offset: number) => unknown
+
+/** Verifies a file of `size` bytes without holding its state in memory. Rejects only if `onPiece` does. */
+export async function checkSnapshot(file: File, size: number, onPiece: OnPiece): Promise<MetadataResult> {
+  const unreadable = (readError: unknown) => ({ problem: reasonOf(readError), readError })
+  const buffer = Buffer.allocUnsafeSlow(Math.min(PIECE_BYTES, size))
+  let checksum = 0
+  for (let offset = 0; offset < size; offset += buffer.length) {
+    const count = await readFully(file, buffer, Math.min(buffer.length, size - offset), offset).catch(unreadable)
+    if (typeof count !== 'number') return count
+    const piece = buffer.subarray(0, count)
+    checksum = extendChecksum(checksum, piece, offset)
+    await onPiece(piece, offset)
+  }
+  return readHead(file, size).then(head => decodeHead(head, checksum), unreadable)
 }
 
 export async function readSnapshot(fs: FileSystem, path: string, maxBytes = Infinity): Promise<ReadResult> {

@@ -1,0 +1,123 @@
+/* The layout of `<log>/snapshots/<view>/`. Files and folders with other names are ignored. */
+import { dirname, join, relative, sep } from 'node:path'
+import { WalError } from '../../core/errors.js'
+import { CONSUMER_NAME } from '../../core/validate.js'
+import { isMissing } from '../../file-system/errno.js'
+import { assertNotLinkedSync } from '../../file-system/linked-directory.js'
+import type { FileSystem } from '../../file-system/types.js'
+import { SNAPSHOTS_NAME } from '../model/name.js'
+import { parseSnapshotIndex } from './snapshot-file.js'
+
+export interface ListedSnapshot {
+  path: string
+  /** From the file's name. */
+  index: number
+}
+
+export function viewDirectory(logDirectory: string, view: string): string {
+  return `${logDirectory}/${SNAPSHOTS_NAME}/${view}`
+}
+
+/** Picks the snapshots from the listing of a directory, newest first. */
+export function snapshotsAmong(directory: string, names: readonly string[]): ListedSnapshot[] {
+  const newestFirst = names.toSorted().reverse()
+  return newestFirst.flatMap(name => {
+    const index = parseSnapshotIndex(name)
+    return index === undefined ? [] : { path: `${directory}/${name}`, index }
+  })
+}
+
+/** The sorted names in `snapshots/` that a view can have. A stray file can be among them, and has no snapshots. */
+export async function listViews(fs: FileSystem, logDirectory: string): Promise<string[]> {
+  return viewsAmong(await list(fs, `${logDirectory}/${SNAPSHOTS_NAME}`))
+}
+
+export function listViewsSync(fs: FileSystem, logDirectory: string): string[] {
+  return viewsAmong(listSync(fs, `${logDirectory}/${SNAPSHOTS_NAME}`))
+}
+
+/** Newest first. A missing folder is empty, but one that is unreadable or a link rejects. */
+export async function listSnapshots(fs: FileSystem, logDirectory: string, view: string): Promise<ListedSnapshot[]> {
+  const directory = viewDirectory(logDirectory, view)
+  await refuseLink(fs, dirname(directory))
+  return snapshotsAmong(directory, await list(fs, directory))
+}
+
+export function listSnapshotsSync(fs: FileSystem, logDirectory: string, view: string): ListedSnapshot[] {
+  const directory = viewDirectory(logDirectory, view)
+  refuseLinkSync(fs, dirname(directory))
+  return snapshotsAmong(directory, listSync(fs, directory))
+}
+
+/** Rejects with WAL_IO if the view's folder or `snapshots/` is a symbolic link. */
+export async function assertViewNotLinked(fs: FileSystem, logDirectory: string, view: string): Promise<void> {
+  const directory = viewDirectory(logDirectory, view)
+  for (const path of [dirname(directory), directory]) await refuseLink(fs, path)
+}
+
+/**
+ * Returns the part of `path` below the log's `snapshots/`, or undefined if it is elsewhere. Either path may lead to the
+ * log through links. Those are resolved from the root down, so that a link out of the log still counts as inside it.
+ */
+export async function placeInLog(fs: FileSystem, logDirectory: string, path: string): Promise<string | undefined> {
+  const place = below(logDirectory, path)
+  if (place !== undefined || fs.realPath === undefined) return place
+
+  // Nothing can be written through a path that cannot be resolved.
+  const resolve = (given: string) => fs.realPath!(given).catch(() => given)
+  const realLog = await resolve(logDirectory)
+  for (const ancestor of pathsDownTo(path)) {
+    const realPlace = below(realLog, join(await resolve(ancestor), relative(ancestor, path)))
+    if (realPlace !== undefined) return realPlace
+  }
+  return undefined
+}
+
+function below(logDirectory: string, path: string): string | undefined {
+  const [folder, ...rest] = relative(logDirectory, path).split(sep)
+  return folder === SNAPSHOTS_NAME ? rest.join('/') : undefined
+}
+
+function pathsDownTo(path: string): string[] {
+  return dirname(path) === path ? [] : [...pathsDownTo(dirname(path)), path]
+}
+
+function viewsAmong(names: readonly string[]): string[] {
+  return names.filter(name => CONSUMER_NAME.test(name)).sort()
+}
+
+async function list(fs: FileSystem, directory: string): Promise<string[]> {
+  try {
+    await refuseLink(fs, directory)
+    return await fs.list(directory)
+  } catch (error) {
+    return emptyIfAbsent(error)
+  }
+}
+
+function listSync(fs: FileSystem, directory: string): string[] {
+  try {
+    refuseLinkSync(fs, directory)
+    return fs.listSync!(directory)
+  } catch (error) {
+    return emptyIfAbsent(error)
+  }
+}
+
+function emptyIfAbsent(error: unknown): string[] {
+  if (isMissing(error) || (error as NodeJS.ErrnoException).code === 'ENOTDIR') return []
+  throw error
+}
+
+async function refuseLink(fs: FileSystem, directory: string): Promise<void> {
+  if ((await fs.stat(directory))?.kind === 'other') refuseLinkSync(fs, directory)
+}
+
+function refuseLinkSync(fs: FileSystem, directory: string): void {
+  try {
+    assertNotLinkedSync(fs, directory)
+  } catch (cause) {
+    const message = `${directory} is a symbolic link, which a log and its backups never follow. If it leads to this log's snapshots, stop the program, and replace the link with that directory. As root, first read walrus-wal/SECURITY.md#running-as-root`
+    throw new WalError('WAL_IO', message, { cause })
+  }
+}
