@@ -4,9 +4,10 @@ import { expect, it } from 'vitest'
 import { text } from '../../../src/codec/encodings/encoding.js'
 import type { Wal, WalFollower } from '../../../src/core/types/log.js'
 import { copyWal } from '../../../src/extensions/admin/copy.js'
-import { openMemoryWal, SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { snapshotStore } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
 import { range } from '../../system/contract/fixture.js'
 import { eventually, openFollower, openWriter, uniqueName } from './helpers.js'
@@ -88,11 +89,12 @@ it('names the startIndex that a copy into an empty log needs', async () => {
 
 it('builds no view from a log with a startIndex, which may be the copy of a trimmed log', async () => {
   const name = uniqueName()
-  const fileSystem = new SimulatedFileSystem()
-  const store = (revision: number) => snapshotStore<number>('/count', { revision, fileSystem })
+  const directory = tempDirectory('views')
+  const store = (revision: number) => snapshotStore<number>(`${directory}/count`, { revision })
   async function count(revision: number): Promise<number> {
     const follower = await openFollower(nats.nc, name)
-    return firstValueFrom(scanLog(follower, { initial: () => 0, evolve: n => n + 1, snapshots: store(revision) }))
+    const options = { initial: () => 0, evolve: (n: number) => n + 1, revision, directory }
+    return firstValueFrom(scanLog(follower, 'count', options))
   }
   const wal = await openWriter(nats.nc, name, { startIndex: 42 })
   await wal.append('a')

@@ -6,10 +6,12 @@
 // - A view fails only for a cause that has occurred, and leaves no timer behind.
 // - Once the faults end, each view catches up and saves, and a full log resumes without waiting for the interval.
 import { followWal, json, openWal, type Wal, type WalFollower } from '../../../../src/index.js'
+import { fakeLogger } from '../../../helpers/fake-logger.js'
 import { Random } from '../random.js'
 import type { Application, Run, Scenario } from '../run.js'
 import { clock, MINUTE, productTimers, SECOND, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'
+import { DAMAGED, folderOf, LOG, snapshotFiles } from './files.js'
 import { History, type Payload } from './history.js'
 import {
   type Action,
@@ -22,14 +24,12 @@ import {
   RARE_SAVES_MS,
   REQUIRED,
 } from './plan.js'
-import { snapshotNames, View } from './view.js'
+import { View } from './view.js'
 
-const DIRECTORY = '/log'
 const POLL_MS = 20
 const PATIENCE_MS = 2 * MINUTE
 /** Long enough for the I/O that has begun to end. */
 const SETTLE_MS = SECOND
-const logger = { debug() {}, info() {}, warn() {}, error() {} }
 
 export const scan: Application<Plan> = {
   weight: 2,
@@ -121,8 +121,9 @@ class Program {
   async #start(): Promise<void> {
     const { sync, retention, views } = this.#plan
     const { fileSystem } = this.#disk
+    const { logger, lines: logLines } = fakeLogger()
     const common = { encoding: json<Payload>(), fileSystem, logger }
-    this.#wal = await openWal(DIRECTORY, {
+    this.#wal = await openWal(LOG, {
       ...common,
       sync,
       retention: retention && { ...retention, holdForConsumers: views.map(({ name }) => name) },
@@ -131,13 +132,20 @@ class Program {
     this.#history.cutAfter(this.#wal.lastIndex)
     this.#isWriting = false
     if (views.some(view => view.isOnFollower))
-      this.#follower = await followWal(DIRECTORY, { ...common, pollIntervalMs: POLL_MS })
+      this.#follower = await followWal(LOG, { ...common, pollIntervalMs: POLL_MS })
 
     this.#views = views.map(plan => {
       const log = plan.isOnFollower ? this.#follower! : this.#wal
-      const hold = retention && this.#wal.consumer(plan.name)
       const revision = this.#revisions.get(plan.name) ?? 0
-      return new View(plan, { run: this.#run, history: this.#history, fileSystem, log, hold, revision })
+      return new View(plan, {
+        run: this.#run,
+        history: this.#history,
+        fileSystem,
+        log,
+        writer: this.#wal,
+        logLines,
+        revision,
+      })
     })
     for (const view of this.#views) {
       if (this.#endangered.has(view.plan.name)) view.expectedErrors.add('WAL_TRUNCATED')
@@ -232,7 +240,7 @@ class Program {
     this.#view(name).expectedErrors.add('WAL_IO')
     this.#disk.fileSystem.failNth(nth, {
       applied: this.#random.chance(0.3),
-      filter: ({ path }) => healings === this.#healings && path.includes(`/${name}`),
+      filter: ({ path }) => healings === this.#healings && path.includes(name),
     })
   }
 
@@ -240,7 +248,7 @@ class Program {
   async #failLog(): Promise<void> {
     await this.#heal()
     for (const view of this.#views) view.expectedErrors.add('WAL_FAILED')
-    await this.#disk.failSyncDuring(`${DIRECTORY}/0`, async () => {
+    await this.#disk.failSyncDuring(`${LOG}/0`, async () => {
       await this.#append({ batches: 1, entries: 3, bytes: 0 })
       await this.#wal.sync()
     })
@@ -257,9 +265,9 @@ class Program {
 
   #damageSnapshot(name: string): void {
     const { fileSystem } = this.#disk
-    const newest = snapshotNames(fileSystem, name).at(-1)
+    const newest = snapshotFiles(fileSystem, folderOf(this.#view(name).plan)).at(-1)
     if (newest === undefined) return
-    fileSystem.place(`/${name}/${newest}`, Buffer.from('damaged'))
+    fileSystem.place(newest.path, DAMAGED)
     this.#endanger(name)
   }
 

@@ -44,7 +44,6 @@ export type Action =
 
 export interface Plan {
   sync?: WalOptions['sync']
-  /** Every view of a log with retention has a hold. */
   retention?: WalOptions['retention']
   diskLatencyMs?: number | undefined
   views: ViewPlan[]

@@ -10,7 +10,6 @@ import {
   take,
   tap,
 } from 'rxjs'
-import { parsePosition } from '../../../../src/core/position.js'
 import { isClosing } from '../../../../src/core/status.js'
 import type { SimulatedFileSystem } from '../../../../src/extensions/testing/index.js'
 import {
@@ -23,12 +22,12 @@ import {
   type WalFollower,
 } from '../../../../src/index.js'
 import { scanLog } from '../../../../src/rxjs.js'
-import { parseSnapshotIndex } from '../../../../src/segments/snapshots/snapshot-file.js'
 import { TIME_SLICE_MS } from '../../../../src/util/timers.js'
-import { fakeLogger } from '../../../helpers/fake-logger.js'
+import type { Line } from '../../../helpers/fake-logger.js'
 import { allows } from '../exceptions.js'
 import { type Run, withoutValues } from '../run.js'
 import { after, clock } from '../time.js'
+import { FOLLOWER_VIEWS, folderOf, holdOf, readSnapshots, snapshotFiles } from './files.js'
 import { addToHashes, type History, type Item, type Payload, type State } from './history.js'
 import { KEYS, type Style, type ViewPlan } from './plan.js'
 
@@ -48,14 +47,9 @@ interface Context {
   history: History
   fileSystem: SimulatedFileSystem
   log: Wal<Payload> | WalFollower<Payload>
-  hold: WalConsumer<Payload> | undefined
+  writer: Wal<Payload>
+  logLines: readonly Line[]
   revision: number
-}
-
-/** The file names of a view's snapshots, oldest first. */
-export function snapshotNames(fileSystem: SimulatedFileSystem, view: string): string[] {
-  const names = fileSystem.listSync('/').includes(view) ? fileSystem.listSync(`/${view}`) : []
-  return names.filter(name => parseSnapshotIndex(name) !== undefined).sort()
 }
 
 /** One call of scanLog() in one process. It checks each state, save, move of the hold and error. */
@@ -74,25 +68,25 @@ export class View {
   readonly #states: Observable<State>
   readonly #subscriptions: Subscription[] = []
   readonly #lastAtOpen: Item
-  /** The states whose save has resolved. A truncation can return the view to an earlier one. */
+  /** The states to which the hold has moved. A truncation can return the view to an earlier one. */
   readonly #saved = new Set<Item>()
-  readonly #logging = fakeLogger()
+  #hold: WalConsumer<Payload> | undefined
   #entriesInTurn = 0
 
   constructor(plan: ViewPlan, context: Context) {
-    const { fileSystem, revision, log, hold, history } = context
+    const { fileSystem, revision, log, writer, history } = context
     this.plan = plan
     this.#context = context
     this.#lastAtOpen = history.at(log.committedIndex)!
-    this.snapshots = snapshotStore<State>(`/${plan.name}`, { fileSystem, revision, logger: this.#logging.logger })
-    this.#watchSaves()
-    if (hold) this.#watchSeeks(hold)
-    const states = scanLog(log, {
+    this.snapshots = snapshotStore<State>(folderOf(plan), { fileSystem, revision })
+    this.#watchHold()
+    const hold = plan.isOnFollower ? writer.consumer(plan.name) : undefined
+    const states = scanLog<Payload, State>(log, plan.name, {
       initial: () => ({ id: 0, hashes: {} }),
       evolve: (state, _, entry) => this.#evolve(state, entry),
-      snapshots: this.snapshots,
+      revision,
       saveIntervalMs: plan.saveIntervalMs,
-      hold,
+      ...(hold && { directory: FOLLOWER_VIEWS, moveHold: position => hold.seek({ position }) }),
     })
     this.#states = defer(() => states.pipe(this.#watchSubscription()))
   }
@@ -103,9 +97,8 @@ export class View {
 
   /** An older snapshot could have the data of a deleted key. */
   isSavedOnlyAt(item: Item): boolean {
-    const names = snapshotNames(this.#context.fileSystem, this.plan.name)
-    const older = names.filter(name => parseSnapshotIndex(name)! < item.index)
-    return this.#saved.has(item) && older.every(name => allows('unreadableSnapshot', this.#wasUnreadable(name)))
+    const older = snapshotFiles(this.#context.fileSystem, folderOf(this.plan)).filter(({ index }) => index < item.index)
+    return this.#saved.has(item) && older.every(({ path }) => allows('unreadableSnapshot', this.#wasUnreadable(path)))
   }
 
   subscribe(style: Style): Subscription {
@@ -122,7 +115,7 @@ export class View {
 
   #evolve(previous: State, { data, index, firstVersion }: Entry<Payload>): State {
     // The view of a follower does not know where its hold is.
-    const releasedIndex = this.plan.isOnFollower ? 0 : (this.#context.hold?.checkpointIndex ?? 0)
+    const releasedIndex = this.plan.isOnFollower ? 0 : this.#holdIndex
     if (index <= releasedIndex) this.#alarm('hold-ahead-of-view', `entry ${index}, hold at ${releasedIndex}`)
     this.#compute()
 
@@ -168,34 +161,44 @@ export class View {
     })
   }
 
-  #watchSaves(): void {
-    const save = this.snapshots.save.bind(this.snapshots)
-    this.snapshots.save = async (log, at, state) => {
-      const item = this.#checkState('saved', state)
-      const info = await save(log, at, state)
-      if (info.index !== item.index) this.#alarm('saved-at-wrong-index', `${info.index} instead of ${item.index}`)
-      this.#saved.add(item)
-      return info
+  get #holdIndex(): number {
+    return this.#hold?.checkpointIndex ?? 0
+  }
+
+  /** scanLog() makes its own consumer, so this intercepts the writer's method. */
+  #watchHold(): void {
+    const { writer } = this.#context
+    const consumer = writer.consumer.bind(writer)
+    writer.consumer = (name, options) => {
+      const handle = consumer(name, options)
+      if (name !== holdOf(this.plan)) return handle
+      this.#hold ??= handle
+      const seek = handle.seek.bind(handle)
+      handle.seek = to => {
+        this.#checkMove((to as { position: string }).position)
+        return seek(to)
+      }
+      return handle
     }
   }
 
-  #watchSeeks(hold: WalConsumer<Payload>): void {
-    const seek = hold.seek.bind(hold)
-    hold.seek = to => {
-      const { index } = parsePosition((to as { position: string }).position)!
-      this.#context.run.trace(this.plan.name, 'moves its hold to', index)
-      if (index > hold.checkpointIndex && !this.#isDurable(index)) this.#alarm('hold-passes-snapshot', `index ${index}`)
-      return seek(to)
-    }
+  #checkMove(position: string): void {
+    const { fileSystem } = this.#context
+    const folder = folderOf(this.plan)
+    const snapshot = readSnapshots(fileSystem, folder).findLast(stored => stored.position === position)
+    if (snapshot === undefined) return void this.#alarm('hold-passes-snapshot', `none is at ${position}`)
+
+    const { index, path, state } = snapshot
+    const item = this.#checkState('saved', state)
+    if (index !== item.index) this.#alarm('saved-at-wrong-index', `${index} instead of ${item.index}`)
+    this.#saved.add(item)
+    if (index <= this.#holdIndex) return
+    const durable = snapshotFiles(fileSystem.crashImage({ seed: 0 }), folder)
+    if (!durable.some(file => file.path === path)) this.#alarm('hold-passes-snapshot', `${path} is not durable`)
   }
 
-  #isDurable(index: number): boolean {
-    const withoutUnsynced = this.#context.fileSystem.crashImage({ seed: 0 })
-    return snapshotNames(withoutUnsynced, this.plan.name).some(name => parseSnapshotIndex(name) === index)
-  }
-
-  #wasUnreadable(name: string): boolean {
-    return this.#logging.lines.some(({ path, reason }) => `${path}`.endsWith(name) && `${reason}`.includes('EIO'))
+  #wasUnreadable(file: string): boolean {
+    return this.#context.logLines.some(({ path, reason }) => path === file && `${reason}`.includes('EIO'))
   }
 
   #isInLog(item: Item): boolean {
@@ -221,10 +224,9 @@ export class View {
 
   /** A program that closes the log after its first state must have released what the earlier ones wrote. */
   #checkFirstSave(): void {
-    const { hold, log } = this.#context
-    if (hold === undefined || isClosing(log) || !this.#isInLog(this.#lastAtOpen)) return
-    if (hold.checkpointIndex < this.#lastAtOpen.index)
-      this.#alarm('state-before-hold', `hold at ${hold.checkpointIndex}`)
+    if (isClosing(this.#context.log) || !this.#isInLog(this.#lastAtOpen) || this.expectedErrors.has('WAL_NO_SPACE'))
+      return
+    if (this.#holdIndex < this.#lastAtOpen.index) this.#alarm('state-before-hold', `hold at ${this.#holdIndex}`)
   }
 
   #checkError(error: unknown): void {
