@@ -1,4 +1,5 @@
 import { DEFAULT_STALL_TIMEOUT_MS } from '../../consumers/state/state.js'
+import { internalsOf } from '../../core/internals.js'
 import { isClosing } from '../../core/status.js'
 import type { WalConsumer } from '../../core/types/consumers.js'
 import type { WalBase } from '../../core/types/log.js'
@@ -30,6 +31,13 @@ export class ViewHold<T, State> {
   unwatch(): void {
     this.#watched?.close().catch(() => undefined) // It has nothing of its own to store.
     this.#watched = undefined
+  }
+
+  /** Restarts the stall timer of the hold. On JetStream, that is the consumer of the view's name, which `moveHold` moves. */
+  recordProgress(): void {
+    const { consumers } = internalsOf(this.#wal)!
+    if (this.#consumer !== undefined) consumers.recordProgress(this.#consumer.name)
+    else if (this.#view.moveHold !== undefined) consumers.recordProgress(this.#view.name)
   }
 
   isAfter(index: number): boolean {

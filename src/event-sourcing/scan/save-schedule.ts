@@ -2,17 +2,21 @@ import { type Subscription, timer } from 'rxjs'
 import { internalsOf } from '../../core/internals.js'
 import { isClosing } from '../../core/status.js'
 import type { WalBase } from '../../core/types/log.js'
-import { viewHoldName } from '../../core/view-name.js'
 import type { StateAt } from './fold.js'
 import type { View } from './options.js'
 import type { ViewStorage } from './storage.js'
 
-/** The shortest default interval. A longer wait is taken in steps of this length. */
+/** The shortest default interval, and the longest step of a wait. It must stay below the hold's stall timeout. */
 const STEP_MS = 10_000
 /** Each save writes the whole state. At this rate, that is less than 1 GB a day. */
 const SAVED_BYTES_PER_MS = 10
 
-/** Decides when a view that follows its log is saved: after each interval, and at once if the log is full. */
+/**
+ * Decides when a view that follows its log is saved: after each interval, and at once if the log is full.
+ *
+ * It waits in steps. After each step, it computes the interval again, which a rotation or a deleteKey() may have
+ * shortened, and tells health() that the view is alive.
+ */
 export class SaveSchedule<T, State> {
   /** The save in progress. It never rejects. */
   saving: Promise<void> | undefined
@@ -56,8 +60,7 @@ export class SaveSchedule<T, State> {
   }
 
   #wait(waitedMs = 0): void {
-    const { saveIntervalMs = this.#defaultIntervalMs() } = this.#view
-    const stepMs = Math.min(saveIntervalMs - waitedMs, STEP_MS)
+    const stepMs = Math.min(this.#intervalMs() - waitedMs, STEP_MS)
     const onElapsed = () => {
       this.#wait(waitedMs + stepMs)
       this.#saveIfNeeded()
@@ -67,28 +70,35 @@ export class SaveSchedule<T, State> {
     if (stepMs > 0) this.#step = timer(stepMs).subscribe(onElapsed)
   }
 
-  /** Grows with the snapshot, unless unsaved entries have left the active segment, or a snapshot may have a deleted key. */
-  #defaultIntervalMs(): number {
+  #intervalMs(): number {
+    const { saveIntervalMs } = this.#view
     const { saved } = this.#storage
+    // The last save lacked space, so health() fails until another one succeeds.
+    if (saved === undefined) return Math.min(saveIntervalMs ?? STEP_MS, STEP_MS)
+    if (saveIntervalMs !== undefined) return saveIntervalMs
+
     const { log } = internalsOf(this.#wal)!
     // Only a save tells the writer that a follower's view is alive.
-    if (saved === undefined || log.follower !== undefined) return STEP_MS
+    if (log.follower !== undefined) return STEP_MS
 
+    // Retention cannot delete a sealed segment that has unsaved entries.
     const firstActiveIndex = Math.max(log.firstIndex, log.segmentInfos().at(-1)?.firstIndex ?? 0)
-    const isUrgent = saved.index + 1 < firstActiveIndex || saved.oldestIndex < this.#deletionIndex
-    return isUrgent ? STEP_MS : Math.max(STEP_MS, saved.bytes / SAVED_BYTES_PER_MS)
+    if (saved.index + 1 < firstActiveIndex) return STEP_MS
+    // A snapshot may still have the data of a deleted key.
+    if (saved.oldestIndex < this.#deletionIndex) return STEP_MS
+
+    return Math.max(STEP_MS, saved.bytes / SAVED_BYTES_PER_MS)
   }
 
   readonly #saveIfNeeded = (): void => {
     const latest = this.#latest
     if (latest === undefined || this.saving !== undefined) return
-    if (!this.#needsSave(latest.index)) this.#reportProgress()
-    else this.saving = this.#storage.save(latest).then(() => this.#onSaved(latest.index), this.#onError)
-  }
-
-  /** The hold of a view that has caught up, and whose last save has succeeded, lags on purpose. health() must pass. */
-  #reportProgress(): void {
-    if (this.#storage.saved) internalsOf(this.#wal)!.consumers.recordProgress(viewHoldName(this.#view.name))
+    if (this.#needsSave(latest.index)) {
+      this.saving = this.#storage.save(latest).then(() => this.#onSaved(latest.index), this.#onError)
+    } else if (this.#storage.saved !== undefined) {
+      // The view has caught up and its last save has succeeded, so its hold lags on purpose.
+      this.#storage.hold.recordProgress()
+    }
   }
 
   #needsSave(index: number): boolean {
@@ -102,7 +112,7 @@ export class SaveSchedule<T, State> {
     this.saving = undefined
     if (this.#phase === 'stopped') return
     this.#wait()
-    // The log may have filled up meanwhile. A save that lacked space waits for the interval, or for the next 'pause'.
+    // The log may have filled up meanwhile. A save that lacked space waits for the next step, or for the next 'pause'.
     if (this.#storage.isSavedAt(index)) this.#saveIfNeeded()
   }
 }

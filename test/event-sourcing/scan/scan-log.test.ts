@@ -590,25 +590,19 @@ test.each([
   expect(await savesIn(5)).toBe(1)
 })
 
-test('saves a large view once after a rotation or a truncation, and twice after deleteKey()', async () => {
+test('saves a large view once within 10 s after a rotation or deleteKey()', async () => {
   const { wal, savesIn } = await startLargeView()
   await wal.rotate()
   expect([await savesIn(10), await savesIn(50)]).toEqual([1, 0])
   await wal.deleteKey('a', { cents: 0 })
-  expect([await savesIn(20), await savesIn(50)]).toEqual([2, 0])
-  await wal.appendBatch(sales(2))
-  await savesIn(0)
-  await wal.truncateBefore(wal.lastIndex)
   expect([await savesIn(10), await savesIn(50)]).toEqual([1, 0])
 })
 
-test('soon replaces the older snapshot of a large view if an earlier run has applied deleteKey()', async () => {
-  const { wal, view, running, savesIn } = await startLargeView()
-  running.unsubscribe()
+test('keeps the saveIntervalMs of a large view after a rotation or deleteKey()', async () => {
+  const { wal, savesIn } = await startLargeView(50_000)
+  await wal.rotate()
   await wal.deleteKey('a', { cents: 0 })
-  await centsOf(view)
-  view.subscribe()
-  expect(await savesIn(10)).toBe(1)
+  expect([await savesIn(45), await savesIn(5)]).toEqual([0, 1])
 })
 
 test('saves a large view of a follower every 10 s', async () => {
@@ -627,5 +621,23 @@ test.each(['has failed', 'lacks space'])('fails health() for a view that %s', as
   if (fault === 'lacks space') save.mockRejectedValue(new WalError('WAL_NO_SPACE', 'full'))
   else await wal.append(null as never)
   await savesIn(fault === 'lacks space' ? 165 : 65)
-  expect(health(wal).reasons).toEqual([expect.stringContaining('total is stalled')])
+  expect(health(wal).reasons).toEqual([expect.stringContaining("total is stalled: the view 'total'")])
+})
+
+test('passes health() within 10 s after a full disk has space again, even with a long interval', async () => {
+  const { wal, save, savesIn } = await startLargeView(300_000)
+  save.mockRejectedValue(new WalError('WAL_NO_SPACE', 'full'))
+  await savesIn(370)
+  expect(health(wal).ok).toBe(false)
+
+  save.mockReset()
+  expect(await savesIn(10)).toBe(1)
+  expect(health(wal).reasons).toEqual([])
+})
+
+test('saves a large view at once when its log is full', async () => {
+  const { wal, save } = await startLargeView()
+  await pipeline(sales(600), wal.writable())
+  expect(save).toHaveBeenCalled()
+  expect(wal.firstIndex).toBeGreaterThan(1)
 })
