@@ -6,9 +6,9 @@ const CLI = fromRoot(JSON.parse(readProjectFile('package.json')).bin['walrus-wal
 /** Makes a shell use this Node.js for `node`, and this build for `npx walrus-wal`. */
 export const SHELL_PRELUDE = `node() { '${process.execPath}' "$@"; }\nnpx() { shift; node '${CLI}' "$@"; }`
 
-/** The text under a heading of the page on backups, up to the next heading. */
+/** The text under a heading of the page on backups or of the runbook, up to the next heading. */
 export function sectionOf(heading: string): string {
-  const sections = readProjectFile('docs/operations/backup.md').split(/^#+ /m)
+  const sections = ['backup', 'runbook'].flatMap(page => readProjectFile(`docs/operations/${page}.md`).split(/^#+ /m))
   return sections.find(text => text.startsWith(`${heading}\n`))!
 }
 

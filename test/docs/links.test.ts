@@ -33,6 +33,13 @@ describe('documentation links', () => {
     expect(errors.filter(error => error !== undefined)).toEqual([])
   })
 
+  it('in error messages, comments and examples name existing headings', () => {
+    const programs = projectFiles().filter(path => /^(src|examples)\/.+\.ts$/.test(path))
+    const cited = programs.flatMap(path => readProjectFile(path).match(/\bdocs\/[\w/-]+\.md#[\w-]+/g) ?? [])
+    expect(cited).not.toEqual([])
+    expect(cited.flatMap(target => checkLink('README.md', target) ?? [])).toEqual([])
+  })
+
   it('have no code in subheadings, because the documentation site leaves it out of their anchors', () => {
     expect(documents.flatMap(path => proseOf(readProjectFile(path)).match(/^##+ .*`.*/gm) ?? [])).toEqual([])
   })

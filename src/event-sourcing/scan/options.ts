@@ -66,7 +66,7 @@ export function resolveView<T, State>(
 function checkArguments<T, State>(wal: WalBase<T>, name: string, options: ScanLogOptions<T, State>): void {
   checkArgument('scanLog()', 'wal', wal, {
     ...localLogRule,
-    must: 'be a writer or a follower from this version of walrus-wal. For a shared log, see walrus-wal/docs/guides/projections.md#a-view-of-a-shared-log',
+    must: 'be a writer or a follower from this version of walrus-wal. For a shared log, see walrus-wal/docs/reference/projections.md#a-view-of-a-shared-log',
   })
   checkName('scanLog()', name)
   checkOptions('scanLog()', options, {
