@@ -6,9 +6,11 @@ const CLI = fromRoot(JSON.parse(readProjectFile('package.json')).bin['walrus-wal
 /** Makes a shell use this Node.js for `node`, and this build for `npx walrus-wal`. */
 export const SHELL_PRELUDE = `node() { '${process.execPath}' "$@"; }\nnpx() { shift; node '${CLI}' "$@"; }`
 
-/** The text under a heading of the page on backups or of the runbook, up to the next heading. */
+const PAGES = ['docs/operations/backup.md', 'docs/operations/runbook.md', 'docs/guides/projections.md']
+
+/** The text under a heading of one of those pages, up to the next heading. */
 export function sectionOf(heading: string): string {
-  const sections = ['backup', 'runbook'].flatMap(page => readProjectFile(`docs/operations/${page}.md`).split(/^#+ /m))
+  const sections = PAGES.flatMap(page => readProjectFile(page).split(/^#+ /m))
   return sections.find(text => text.startsWith(`${heading}\n`))!
 }
 

@@ -1,4 +1,4 @@
-// Follows the errors of a trimmed log to the two scripts of the projections guide, and runs those.
+// Follows the errors of a trimmed log to the scripts of the projections guide, and runs those.
 import { transformSync } from 'rolldown/utils'
 import { firstValueFrom } from 'rxjs'
 import { beforeEach, expect, it } from 'vitest'
@@ -56,4 +56,24 @@ it('converts a view to a new revision, which continues after the old snapshot', 
   await expect(teaSold('totals', 2)).rejects.toThrow(`${guide}#changing-a-view`)
   await runScriptOf('Changing a view')
   expect(await teaSold('totals', 2)).toBe(1111)
+})
+
+it('rolls back a change after the log has deleted the entries that followed the old snapshot', async () => {
+  async function teaSoldByOldCode(): Promise<number | undefined> {
+    await using wal = await openShop()
+    await wal.truncateBefore(5, { keepHeld: true })
+    const view = scanLog(wal, 'totals', {
+      initial: () => new Map<string, number>(),
+      evolve: (state, quantity) => state.set('tea', (state.get('tea') ?? 0) + quantity),
+      revision: 1,
+    })
+    await wal.append(10_000)
+    return (await firstValueFrom(view)).get('tea')
+  }
+
+  await runScriptOf('Changing a view')
+  await teaSold('totals', 2)
+  await expect(teaSoldByOldCode()).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+  await runScriptOf('Rolling back a change')
+  expect(await teaSoldByOldCode()).toBe(21_111)
 })

@@ -1,0 +1,143 @@
+// Runs the documented commands and scripts for a scanLog() view, on a log whose retention has deleted most entries.
+import { execFile } from 'node:child_process'
+import { mkdirSync, readdirSync, writeFileSync } from 'node:fs'
+import { pipeline } from 'node:stream/promises'
+import { setTimeout } from 'node:timers/promises'
+import { promisify } from 'node:util'
+import { transformSync } from 'rolldown/utils'
+import { firstValueFrom, lastValueFrom, merge } from 'rxjs'
+import { beforeEach, describe, expect, it } from 'vitest'
+import { json, openWal } from 'walrus-wal'
+import { inspectWal } from 'walrus-wal/admin'
+import { scanLog } from 'walrus-wal/rxjs'
+import { directoryStore, shipWal } from 'walrus-wal/ship'
+import { programDirectory } from '../helpers/program.js'
+import { snippetsOf } from '../helpers/snippets.js'
+import { commandsOf, SHELL_PRELUDE, sectionOf } from './backup-page.js'
+
+type Sale = { item: string; quantity: number; note: string }
+
+/** This many sales fill the log more than twice. */
+const MANY = 600
+const SALE: Sale = { item: 'tea', quantity: 1, note: 'x'.repeat(1000) }
+const logger = { debug() {}, info() {}, warn() {}, error() {} }
+let cwd: string
+
+beforeEach(() => {
+  cwd = programDirectory()
+  for (const name of ['archive', 'backups']) mkdirSync(`${cwd}/${name}`)
+})
+
+interface Release {
+  folder?: string
+  views?: string[]
+  ships?: boolean
+  countsTwice?: boolean
+  whileRunning?: () => Promise<unknown>
+}
+
+/** Runs the application for some sales, and returns the total of its first view. */
+async function sell(count: number, release: Release = {}): Promise<number | undefined> {
+  const { folder = '.', views = ['totals'], ships, countsTwice, whileRunning } = release
+  const retention = { maxBytes: 256 * 1024, holdForConsumers: views }
+  await using wal = await openWal(`${cwd}/${folder}/sales`, { encoding: json<Sale>(), retention, logger })
+  await using _shipper = ships ? await shipWal(wal, directoryStore(`${cwd}/archive`), { intervalMs: 20 }) : undefined
+  const totals = views.map(name =>
+    scanLog(wal, name, {
+      initial: () => new Map<string, number>(),
+      evolve: (state, { item }) => state.set(item, (state.get(item) ?? 0) + (countsTwice ? 2 : 1)),
+      revision: 1,
+    }),
+  )
+  await Promise.race([pipeline(Array(count).fill(SALE), wal.writable()), lastValueFrom(merge(...totals))])
+  await whileRunning?.()
+  return (await firstValueFrom(totals[0]!)).get('tea')
+}
+
+async function shell(commands: string): Promise<string> {
+  const script = commands
+    .replaceAll('s3://backups/sales', 'archive')
+    .replaceAll(' /backups/', ' backups/')
+    .replaceAll('shop/log', 'sales')
+  return (await promisify(execFile)('sh', ['-ec', `${SHELL_PRELUDE}\n${script}`], { cwd })).stdout
+}
+
+const follow = (heading: string, block = 0) => shell(commandsOf(heading)[block]!)
+
+function runScriptOf(heading: string, argument = ''): Promise<string> {
+  const [script] = snippetsOf(heading, sectionOf(heading))
+  writeFileSync(`${cwd}/script.mjs`, transformSync('script.ts', script!.code).code)
+  return shell(`node script.mjs ${argument}`)
+}
+
+async function lastDeletedIndex(): Promise<number> {
+  return (await inspectWal(`${cwd}/sales`)).firstIndex - 1
+}
+
+it('backs up a running log, restores it, renames one view and retires another', async () => {
+  const views = ['totals', 'largest-orders']
+  await sell(MANY, { views })
+  await sell(1, { views, whileRunning: () => follow('Back up and restore') })
+  await sell(MANY, { views })
+  await follow('Back up and restore', 1)
+  expect(await sell(0, { views })).toBe(MANY + 1)
+
+  // A refused start must leave nothing that gets in the way of the steps.
+  await expect(sell(0, { views: ['sold'] })).rejects.toMatchObject({ code: 'WAL_INDEX_OUT_OF_RANGE' })
+  await follow('Renaming a view')
+  await follow('Retiring a view')
+
+  // A hold that is left would pause the log.
+  expect(await sell(MANY, { views: ['sold'] })).toBe(2 * MANY + 1)
+  await shell('npx walrus-wal verify sales')
+})
+
+it('continues from a snapshot that is older than the log, without the entries in between', async () => {
+  await sell(MANY)
+  await sell(0) // A start saves.
+  await shell('cp -a sales/snapshots/totals old')
+  await sell(MANY)
+  await shell('rm -r sales/snapshots/totals')
+
+  const left = 2 * MANY - (await lastDeletedIndex())
+  await runScriptOf('A view has no snapshot that fits', `old/${readdirSync(`${cwd}/old`).sort().at(-1)}`)
+  expect(await sell(0)).toBe(MANY + left)
+})
+
+describe('undoing a bad deploy', () => {
+  const heading = 'Undo a bad deploy'
+  const [restoreGood, replaceView, restoreHistory, takeOver] = commandsOf(heading)
+
+  it('needs only a backup while the log has the entries after it', async () => {
+    await sell(MANY)
+    await sell(0)
+    await shell('npx walrus-wal backup sales good')
+    await sell(10, { countsTwice: true })
+    expect(await sell(0, { countsTwice: true })).toBe(MANY + 20)
+
+    await shell(replaceView!)
+    expect(await sell(MANY)).toBe(2 * MANY + 10)
+  })
+
+  it('recomputes the view from the archive, which then has the corrected state', async () => {
+    await sell(MANY, { ships: true })
+    await setTimeout(5)
+    const beforeDeploy = new Date().toISOString()
+    await setTimeout(5)
+    expect(await sell(MANY, { ships: true, countsTwice: true })).toBeGreaterThanOrEqual(3 * MANY)
+
+    await shell(restoreGood!.replace(/--at \S+/, `--at ${beforeDeploy}`))
+    await expect(shell(replaceView!)).rejects.toMatchObject({ code: 3 })
+    const lastDeleted = await lastDeletedIndex()
+    await shell(restoreHistory!.replace('--index N', `--index ${lastDeleted}`))
+    expect(await runScriptOf(heading)).toContain(`'tea' => ${lastDeleted} `)
+    await shell(takeOver!)
+    expect(await sell(100, { ships: true })).toBe(2 * MANY + 100)
+
+    await follow('A drill')
+    expect(await sell(0, { folder: 'drill' })).toBe(2 * MANY + 100)
+    await shell('rm -r sales')
+    await follow('Archive and restore')
+    expect(await sell(1, { ships: true })).toBe(2 * MANY + 101)
+  })
+})
