@@ -1,27 +1,35 @@
-import { listConsumers } from '../checkpoints/checkpoint-directory.js'
 import type { LogHistory } from '../core/backend.js'
 import type { FileSystem } from '../file-system/types.js'
-import { CONSUMERS_NAME } from '../segments/model/name.js'
-import { findLostViews, type LogOfViews, type StoredViews } from '../segments/snapshots/lost-views.js'
+import { findLostViews, type LogOfViews, readViewHolds, type StoredViews } from '../segments/snapshots/lost-views.js'
 import { type OnBytes, OpenSnapshots } from '../segments/snapshots/open-snapshots.js'
 import { withClosing } from '../util/promises.js'
 import type { LogExamination } from './examine.js'
 import { collectEpochs } from './source-epochs.js'
+import type { SegmentResult } from './verify-segment.js'
 
 /** Reads a log's holds and snapshots. If its writer may be running, find the log's last index after this call. */
 export async function readViews(fs: FileSystem, directory: string, onRead?: OnBytes): Promise<StoredViews> {
-  // examineCheckpoints() reports an error.
-  const consumers = await listConsumers(fs, `${directory}/${CONSUMERS_NAME}`).catch(() => [])
+  const holds = await readViewHolds(fs, directory)
   const snapshots = new OpenSnapshots(fs, directory)
   await withClosing(snapshots, () => snapshots.check(onRead))
-  return { directory, snapshots, consumers }
+  return { directory, snapshots, holds }
 }
 
 export function extentOf(fs: FileSystem, examined: LogExamination): LogOfViews {
-  const { logId, erasures = 0 } = examined.survey.manifest
+  const { logId } = examined.survey.manifest
   const { firstIndex } = examined.lineage
   const lastIndex = examined.report.segments.at(-1)?.lastIndex ?? firstIndex - 1
-  return { logId, epochs: collectEpochs(fs, examined), firstIndex, lastIndex, hasErasures: erasures > 0 }
+  return {
+    logId,
+    epochs: collectEpochs(fs, examined),
+    firstIndex,
+    lastIndex,
+    lastErasedIndex: lastErasedIn(examined.results),
+  }
+}
+
+export function lastErasedIn(results: readonly SegmentResult[]): number {
+  return results.reduce((last, { audit }) => Math.max(last, audit.lastErasedIndex), 0)
 }
 
 /** A writer or a follower of a file log. */
@@ -30,17 +38,22 @@ export interface OpenLog {
   readonly name: string
   readonly firstIndex: number
   readonly committedIndex: number
-  readonly erasures?: number
   readonly follower?: { reachWriter(): Promise<unknown> } | undefined
 }
 
-export async function examineViews(fs: FileSystem, log: OpenLog, history: LogHistory, onRead?: OnBytes) {
+export async function examineViews(
+  fs: FileSystem,
+  log: OpenLog,
+  history: LogHistory,
+  lastErasedIndex: number,
+  onRead?: OnBytes,
+) {
   const earlierFirstIndex = log.firstIndex
   const stored = { ...(await readViews(fs, log.name, onRead)), earlierFirstIndex }
   const find = () => {
     const { logId, epochs } = history
-    const { firstIndex, committedIndex: lastIndex, erasures = 0 } = log
-    return findLostViews(stored, { logId, epochs, firstIndex, lastIndex, hasErasures: erasures > 0 })
+    const { firstIndex, committedIndex: lastIndex } = log
+    return findLostViews(stored, { logId, epochs, firstIndex, lastIndex, lastErasedIndex })
   }
 
   // A follower may not have seen the entries of the newest snapshots yet.

@@ -1,7 +1,11 @@
 import { basename } from 'node:path'
-import { originIndex } from '../../core/position.js'
+import { listConsumers } from '../../checkpoints/checkpoint-directory.js'
+import { readCheckpoint } from '../../checkpoints/checkpoint-file.js'
+import { canRebuildView, type RemainingEntries } from '../../core/lost-view.js'
 import type { Finding } from '../../core/types/reports.js'
 import { viewHoldName, viewOfHold } from '../../core/view-name.js'
+import type { FileSystem } from '../../file-system/types.js'
+import { CONSUMERS_NAME } from '../model/name.js'
 import { type OpenSnapshot, type OpenSnapshots, snapshotFinding } from './open-snapshots.js'
 import { fitOf, type LogExtent } from './snapshot-fit.js'
 import { viewDirectory } from './snapshot-folder.js'
@@ -14,25 +18,34 @@ export interface StoredViews {
   directory: string
   /** After check() or copyTo(). */
   snapshots: Pick<OpenSnapshots, 'views' | 'findings'>
-  /** The names of the log's checkpoints, from before the snapshots were opened. */
-  consumers: readonly string[]
+  /** The result of readViewHolds(), from before the snapshots were opened. */
+  holds: ReadonlyMap<string, number>
   /** The log's first index at that time, if a writer may have deleted entries since. */
   earlierFirstIndex?: number | undefined
 }
 
-export interface LogOfViews extends LogExtent {
-  readonly hasErasures: boolean
+export type LogOfViews = LogExtent & RemainingEntries
+
+/** Returns the `holdIndex` of each view that has a hold. It leaves errors to the check of the checkpoints. */
+export async function readViewHolds(fs: FileSystem, logDirectory: string): Promise<Map<string, number>> {
+  const directory = `${logDirectory}/${CONSUMERS_NAME}`
+  const names = await listConsumers(fs, directory).catch(() => [])
+  const holds = new Map<string, number>()
+  for (const view of names.flatMap(name => viewOfHold(name) ?? [])) {
+    const found = readCheckpoint(fs, `${directory}/${viewHoldName(view)}`)
+    if (found.kind !== 'missing') holds.set(view, found.kind === 'ok' ? found.position.index : Infinity)
+  }
+  return holds
 }
 
 /** Predicts which views cannot start on `log`. The findings have those, and each damaged file. */
 export function findLostViews(stored: StoredViews, log: LogOfViews): { lostViews: string[]; findings: Finding[] } {
-  const { directory, snapshots, consumers } = stored
+  const { directory, snapshots, holds } = stored
   const lostViews: string[] = []
   const findings = [...snapshots.findings]
 
   // A hold proves that its view has saved, even if the folder is gone.
-  const held = consumers.flatMap(name => viewOfHold(name) ?? [])
-  for (const view of [...new Set([...held, ...snapshots.views.keys()])].sort()) {
+  for (const view of [...new Set([...holds.keys(), ...snapshots.views.keys()])].sort()) {
     const problem = problemOf(view, stored, log)
     if (problem === undefined) continue
     lostViews.push(view)
@@ -48,9 +61,9 @@ function problemOf(view: string, stored: StoredViews, log: LogOfViews): string |
   const didFit = (snapshot: OpenSnapshot) =>
     fitOfFile(snapshot) === 'fits' || (fitOfFile(snapshot) === 'passed' && snapshot.index >= firstIndex - 1)
 
-  const mayLackCounted = log.hasErasures && stored.consumers.includes(viewHoldName(view))
-  const canRebuild = firstIndex <= originIndex(log.epochs) && !mayLackCounted
-  const canContinue = canRebuild || snapshots.some(didFit)
+  const fitting = snapshots.filter(didFit).map(({ index }) => index)
+  const snapshotIndex = fitting.length === 0 ? undefined : Math.max(...fitting)
+  const canContinue = canRebuildView({ ...log, firstIndex }, { snapshotIndex, holdIndex: stored.holds.get(view) })
 
   const refused = snapshots.filter(snapshot => fitOfFile(snapshot) === 'foreign').map(({ path }) => basename(path))
   if (refused.length > 0) {
