@@ -4,6 +4,7 @@ import { isConsumerName } from '../checkpoints/name.js'
 import { WalError } from '../core/errors.js'
 import type { ConsumerWaitOptions } from '../core/types/consumers.js'
 import { checkArgument, checkOptions, type OptionRule, rules } from '../core/validate.js'
+import { retiringAdvice } from '../core/view-name.js'
 
 const nameRule: OptionRule = {
   must: 'be 1 to 128 characters from A-Z a-z 0-9 . _ - and not start with a dot',
@@ -21,6 +22,12 @@ export function checkProcessedWait(name: string, index: number, options: Omit<Co
   checkArgument('waitForProcessed()', 'index', index, rules.index)
   checkOptions('waitForProcessed()', options, { timeoutMs: rules.timeout, signal: rules.signal })
   options.signal?.throwIfAborted()
+}
+
+/** For a call that has got the plain name of a view, where it needs a consumer. */
+export function notAConsumer(view: string): WalError {
+  const message = `'${view}' is a view of scanLog(), and not a consumer. Nothing was changed. ${retiringAdvice(view)}`
+  return new WalError('WAL_UNSUPPORTED', message)
 }
 
 export function processedTimeout(name: string, index: number, timeoutMs: number, exists: boolean): WalError {

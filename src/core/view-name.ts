@@ -1,5 +1,7 @@
 const PREFIX = 'walrus.view.'
 
+export const VIEWS_GUIDE = 'walrus-wal/docs/guides/projections.md'
+
 /** The consumer name of the hold of a scanLog() view. As with a shipper, the name tells every tool what it is. */
 export function viewHoldName(view: string): string {
   return PREFIX + view
@@ -10,6 +12,12 @@ export function viewOfHold(name: string): string | undefined {
   return name.startsWith(PREFIX) ? name.slice(PREFIX.length) : undefined
 }
 
+/** For someone who wants a view to release its entries. */
 export function viewAdvice(view: string): string {
-  return `The view '${view}' of scanLog() cannot start without the entries that it has not saved. Subscribe to it, so that it saves. Only if it is retired, move snapshots/${view} out of the log, and delete the consumer '${viewHoldName(view)}'.`
+  return `The view '${view}' of scanLog() cannot start without the entries that it has not saved. Subscribe to it, so that it saves. ${retiringAdvice(view)}`
+}
+
+/** The name is unlisted first, because a listed name without a checkpoint holds every entry. */
+export function retiringAdvice(view: string): string {
+  return `Only if it is retired, remove '${view}' from the program and from retention.holdForConsumers, move snapshots/${view} out of the log, and then delete the consumer '${viewHoldName(view)}'. To rename it, move that folder to the new name instead.`
 }

@@ -5,7 +5,7 @@ import { isShipperName } from '../../core/shipper-name.js'
 import type { ConsumerInfo, RetryingKey } from '../../core/types/consumers.js'
 import type { WalBase } from '../../core/types/log.js'
 import type { WriterInfo } from '../../core/types/reports.js'
-import { viewAdvice, viewOfHold } from '../../core/view-name.js'
+import { VIEWS_GUIDE, viewAdvice, viewOfHold } from '../../core/view-name.js'
 import { systemClock } from '../../util/clock.js'
 import { withClosing } from '../../util/promises.js'
 import { timestampAfter } from './stored-entries.js'
@@ -33,10 +33,12 @@ export function externalConsumer(
     return { ...consumer, state: 'unknown', active: undefined }
   // A shipper resumes from its archive, so its checkpoint need not be within the log.
   if (isShipperName(consumer.name)) return consumer
+  const isView = viewOfHold(consumer.name) !== undefined
+  const advice = isView ? `If its view does not start, see ${VIEWS_GUIDE}#recovering-a-view` : 'Seek the consumer.'
   const stopped = (problem: string) => ({
     ...consumer,
     state: 'stopped' as const,
-    error: `${problem} Seek the consumer.`,
+    error: `${problem} ${advice}`,
   })
   if (checkpointIndex > lastIndex) return stopped('The checkpoint is ahead of the log.')
   if (checkpointIndex > 0 && checkpointIndex < firstIndex - 1) return stopped('Unprocessed entries were deleted.')

@@ -1,0 +1,49 @@
+import { renameSync } from 'node:fs'
+import { firstValueFrom } from 'rxjs'
+import { expect, it } from 'vitest'
+import { scanLog } from '../../src/rxjs.js'
+import { openLog } from '../helpers/open-log.js'
+import { useWorkingDirectory, walrus } from './in-process.js'
+
+useWorkingDirectory()
+
+async function count(): Promise<number> {
+  await using wal = await openLog('log')
+  return await firstValueFrom(scanLog(wal, 'orders', { initial: () => 0, evolve: sum => sum + 1 }))
+}
+
+/** The view has saved neither of the two entries. */
+async function writeLog(): Promise<void> {
+  await count()
+  await using wal = await openLog('log')
+  await wal.append('order', { key: 'gone' })
+  await wal.deleteKey('gone', 'tombstone')
+  await wal.rotate()
+}
+
+it.each([
+  ['trim log --before 3', true],
+  ['trim log --before 3 --force', true],
+  ['compact log', false],
+  ['copy log copy', false],
+  ['consumers seek log walrus.view.orders end', false],
+  ['consumers reset log walrus.view.orders --dry-run', false],
+  ['consumers delete log walrus.view.orders', false],
+  ['consumers delete log walrus.view.orders --dry-run', false],
+  ['consumers delete log orders', false],
+])('"%s" leaves a view intact, and gives only safe advice', async (line, succeeds) => {
+  await writeLog()
+  const { status, err } = await walrus(line)
+  expect(status === 0).toBe(succeeds)
+  expect(err).toContain('move snapshots/orders out of the log')
+  expect(err).not.toMatch(/--force|--up-to|obsolete/)
+  expect(await count()).toBe(2)
+})
+
+it('shows a view under its plain name, and retires it once its folder is out of the log', async () => {
+  await writeLog()
+  expect((await walrus('consumers show log orders')).out).toContain('walrus.view.orders')
+  renameSync('log/snapshots/orders', 'retired')
+  expect((await walrus('consumers delete log walrus.view.orders')).status).toBe(0)
+  expect((await walrus('consumers list log')).out).toBe('no consumers\n')
+})
