@@ -16,10 +16,16 @@ const TURN_BUDGET_MS = 10
 export interface StateAt<State> {
   readonly state: State
   readonly index: number
-  /** No entry after this one has deleted a key. */
+  /**
+   * Decides how soon the view saves: no later entry comes from deleteKey(). It starts at the snapshot, because an earlier
+   * run may have applied one. It ignores `deletes: 'earlier'`, which a program may pass with every append.
+   */
   readonly deletionIndex: number
-  /** The last entry of this run that lets compact() erase earlier ones. */
-  readonly erasureIndex?: number
+  /**
+   * Decides which snapshots a save keeps: the last entry that lets compact() erase earlier ones, including those with
+   * `deletes: 'earlier'`. It starts at 0, because a save keeps nothing older than the snapshot that its run has loaded.
+   */
+  readonly erasureIndex: number
 }
 
 /** Applies the entries after a snapshot to its state. Once a call has rejected, that state is unusable. */

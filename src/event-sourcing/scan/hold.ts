@@ -33,17 +33,37 @@ export class ViewHold<T, State> {
     this.#watched = undefined
   }
 
-  /** Restarts the stall timer of the hold. On JetStream, that is the consumer of the view's name, which `moveHold` moves. */
+  /** Restarts the stall timer of the hold. */
   recordProgress(): void {
-    const { consumers } = internalsOf(this.#wal)!
-    if (this.#consumer !== undefined) consumers.recordProgress(this.#consumer.name)
-    else if (this.#view.moveHold !== undefined) consumers.recordProgress(this.#view.name)
+    if (this.#consumer !== undefined || this.#view.moveHold !== undefined)
+      internalsOf(this.#wal)!.consumers.recordProgress(this.name)
   }
 
+  /** `moveHold` moves an ordinary consumer of the writer, which should have the name of the view. */
+  get name(): string {
+    return this.#consumer?.name ?? this.#view.name
+  }
+
+  /** See `RemainingView.holdIndex`. */
+  get storedIndex(): number | undefined {
+    if (this.#consumer === undefined) return this.#indexAtWriter()
+    try {
+      return internalsOf(this.#wal)!.consumers.checkpointIndex(this.name, undefined)
+    } catch {
+      return Infinity // The checkpoint is unusable. The next move replaces it, or reports why it cannot.
+    }
+  }
+
+  #indexAtWriter(): number | undefined {
+    if (this.#view.moveHold === undefined) return undefined
+    const hold = this.#wal.consumers().find(({ name, checkpointIndex }) => name === this.name && checkpointIndex > 0)
+    return hold?.checkpointIndex
+  }
+
+  /** False for an unusable checkpoint, which holds every entry. */
   isAfter(index: number): boolean {
-    // `moveHold` moves an ordinary consumer of the writer.
-    const hold = this.#consumer?.name ?? this.#view.name
-    return this.#wal.consumers().some(({ name, checkpointIndex }) => name === hold && checkpointIndex > index)
+    const { storedIndex = 0 } = this
+    return storedIndex > index && storedIndex !== Infinity
   }
 
   async move(position: string): Promise<void> {

@@ -1,9 +1,10 @@
-import { checkName } from '../../consumers/arguments.js'
+import { isConsumerName } from '../../checkpoints/name.js'
 import { hasRetention } from '../../core/capabilities.js'
 import { internalsOf, localLogRule } from '../../core/internals.js'
 import type { Encoding, Entry } from '../../core/types/entries.js'
 import type { WalBase } from '../../core/types/log.js'
-import { checkArgument, checkOptions, invalidOption, rules } from '../../core/validate.js'
+import { checkArgument, checkOptions, invalidOption, type OptionRule, rules } from '../../core/validate.js'
+import { viewHoldName } from '../../core/view-name.js'
 import { SNAPSHOTS_NAME } from '../../segments/model/name.js'
 import { type SnapshotStore, snapshotStore, storeRules, storesOfViews } from '../snapshots/store.js'
 
@@ -19,7 +20,10 @@ export interface ScanLogOptions<T, State> {
    * the state. It also gets the entry of `deleteKey()`, so check `entry.firstVersion` if you delete keys.
    */
   evolve: (state: State, data: T, entry: Entry<T>) => State
-  /** Change it when `initial` or `evolve` changes. Snapshots with another revision are not loaded. Default: none. */
+  /**
+   * Change it when `initial` or `evolve` changes. The view is then rebuilt from the log, without the entries that
+   * `compact()` has erased. If the log has deleted its first entries, convert the old state first. Default: none.
+   */
   revision?: number | string | undefined
   /** Serializes the state, as in `snapshotStore()`. The default takes plain data, including Map, Set and Date. */
   encoding?: Encoding<State> | undefined
@@ -63,12 +67,19 @@ export function resolveView<T, State>(
   return { ...options, name, snapshots, mayStartUnsaved }
 }
 
+/** The name of the hold has a prefix, and must be valid too. */
+const nameRule: OptionRule = {
+  must: 'be 1 to 116 characters from A-Z a-z 0-9 . _ - and not start with a dot',
+  isType: value => typeof value === 'string',
+  isValid: value => isConsumerName(value as string) && isConsumerName(viewHoldName(value as string)),
+}
+
 function checkArguments<T, State>(wal: WalBase<T>, name: string, options: ScanLogOptions<T, State>): void {
   checkArgument('scanLog()', 'wal', wal, {
     ...localLogRule,
     must: 'be a writer or a follower from this version of walrus-wal. For a shared log, see walrus-wal/docs/reference/projections.md#a-view-of-a-shared-log',
   })
-  checkName('scanLog()', name)
+  checkArgument('scanLog()', 'name', name, nameRule)
   checkOptions('scanLog()', options, {
     initial: { ...rules.function, required: true },
     evolve: { ...rules.function, required: true },
@@ -90,6 +101,7 @@ function checkArguments<T, State>(wal: WalBase<T>, name: string, options: ScanLo
       `scanLog() needs the entries that no snapshot has, but retention may not wait for '${name}'. retention.holdForConsumers must list its name, retention.whenFull must be 'pause', and the log must be stored in files`,
     )
   }
+  consumers.assertOwnsListing(viewHoldName(name))
 }
 
 const namesByLog = /* @__PURE__ */ new WeakMap<object, Set<string>>()

@@ -11,7 +11,8 @@ import { ViewStorage } from './storage.js'
  * Like `scan()` over a log, but it resumes from a snapshot, so each entry counts once across restarts and crashes.
  *
  * - On a writer, its snapshots are in `snapshots/<name>/` of the log, and backups include them. The consumer
- *   `walrus.view.<name>` holds the entries after them.
+ *   `walrus.view.<name>` holds the entries after them, against retention and `truncateBefore()`.
+ * - On a follower and on JetStream, its snapshots are in `directory`. **No backup of the log includes such a view.**
  * - It runs while it has a subscriber. Subscribers share one state, and must not modify it.
  * - A subscriber's first state includes every entry that was committed before it subscribed, so
  *   `firstValueFrom(view.pipe(map(read)))` is a query. Without another subscriber, each query loads the whole state,
@@ -25,11 +26,14 @@ import { ViewStorage } from './storage.js'
  *   A subscription to a closed log completes without a state, so that `retry()` ends.
  *
  * Subscribers get the errors of `evolve`, of reads, of the snapshot store and of the hold. They also get `WAL_TRUNCATED`
- * at `truncateAfter()`, and a TypeError if `evolve` returns a promise or
- * nothing. `retry()` then loads the snapshot again.
+ * at `truncateAfter()`, and a TypeError if `evolve` returns a promise or nothing. `retry()` then loads the snapshot again.
  *
- * @throws `WAL_INVALID_OPTION`, also if the log has `retention` and `holdForConsumers` does not list `name`, or if an earlier
- * call on this log was given that name. A TypeError for a shared log.
+ * A view that has lost its snapshots is rebuilt only if the log has every entry. If the first ones were deleted, it fails
+ * with `WAL_INDEX_OUT_OF_RANGE` or `WAL_TRUNCATED`, as a new view does. If some were erased, it fails with `WAL_ERASED`.
+ *
+ * @param name 1 to 116 characters from `A-Z a-z 0-9 . _ -`, not starting with a dot. Another name is another view.
+ * @throws `WAL_INVALID_OPTION`, also if an earlier call on this log was given that name. With `retention`, also unless
+ * `holdForConsumers` lists `name`, or if a consumer has that name. A TypeError for a shared log.
  */
 export function scanLog<T, State>(wal: WalBase<T>, name: string, options: ScanLogOptions<T, State>): Observable<State> {
   const states = shareRuns(wal, resolveView(wal, name, options))

@@ -7,12 +7,13 @@ import type { Snapshot } from '../snapshots/store.js'
 import type { StateAt } from './fold.js'
 import { ViewHold } from './hold.js'
 import type { View } from './options.js'
+import { RebuildCheck } from './rebuild.js'
 
 /**
  * The snapshots and the hold of one view, which outlast its runs. A save has three steps:
  *
  * 1. Write the snapshot and fsync it. A crash leaves it whole or absent, and the hold is still at the previous one.
- * 2. Delete all but the newest two snapshots. A crash leaves more of them.
+ * 2. Delete all but the newest two snapshots, and the older one too if it precedes `erasureIndex`. A crash leaves more.
  * 3. Move the hold. A crash before that only keeps more entries, until the next run's first save.
  *
  * Invariant: the hold advances only to a snapshot that this object has saved. One that it has only loaded may come from a
@@ -34,23 +35,27 @@ export class ViewStorage<T, State> {
   }
 
   async load(): Promise<Snapshot<State>> {
-    const snapshot = (await this.#view.snapshots.load(this.#wal)) ?? (await this.#create())
-    if (snapshot.path !== this.#saved?.path) this.#saved = undefined
+    const loaded = await this.#view.snapshots.load(this.#wal)
+    const startIndex = loaded?.index ?? this.#wal.firstIndex - 1
+    await new RebuildCheck(this.#wal, this.#view, this.hold).assertCanStart(loaded?.index)
 
     // After damage to the newest snapshot, or with a new revision, the view needs entries that its hold has released.
-    if (this.hold.isAfter(snapshot.index) && !isClosing(this.#wal)) await this.hold.move(snapshot.position)
+    // The hold moves before an initial state is saved. Otherwise a crash would leave what looks like a lost snapshot.
+    if (this.hold.isAfter(startIndex) && !isClosing(this.#wal))
+      await this.hold.move(loaded?.position ?? internalsOf(this.#wal)!.history.positionAt(startIndex))
+
+    const snapshot = loaded ?? (await this.#create(startIndex))
+    if (snapshot.path !== this.#saved?.path) this.#saved = undefined
     return snapshot
   }
 
   /** Loads the initial state back, so that a first start works on a decoded copy, like every later one. */
-  async #create(): Promise<Snapshot<State>> {
+  async #create(index: number): Promise<Snapshot<State>> {
     const wal = this.#wal
     const { snapshots, initial } = this.#view
     const state = refusePromise('initial', initial())
     if (state === undefined) throw refusedResult('initial() returned no state. For an empty object, write () => ({})')
 
-    // If the log has lost its first entries, save() refuses index 0, and explains the remedies.
-    const index = internalsOf(wal)!.history.hasFirstEntry ? wal.firstIndex - 1 : 0
     const { path } = await this.#write(() => snapshots.save(wal, index, state))
     const snapshot = await snapshots.load(wal)
     if (snapshot !== undefined) return snapshot
@@ -76,7 +81,7 @@ export class ViewStorage<T, State> {
    * Encodes the state synchronously. close() can make a step fail, which is no error: it leaves what a crash would.
    * With `mayPostpone`, the same goes for a full disk.
    */
-  async save({ state, index, erasureIndex = 0 }: StateAt<State>, { mayPostpone = true } = {}): Promise<void> {
+  async save({ state, index, erasureIndex }: StateAt<State>, { mayPostpone = true } = {}): Promise<void> {
     const wal = this.#wal
     const { snapshots } = this.#view
     this.#saved = undefined

@@ -54,7 +54,10 @@ test.each(['corrupt', 'abandoned', 'truncated', 'reset'])('reports a view that i
   if (kind === 'truncated') await wal.truncateAfter(2)
   if (kind === 'reset') await wal.reset(100)
   await wal.appendBatch(['a', 'b', 'c'])
-  if (kind === 'abandoned') await wal.truncateBefore(7)
+  if (kind === 'abandoned') {
+    await wal.consumer('walrus.view.count').seek('end')
+    await wal.truncateBefore(7)
+  }
 
   expect((await wal.backup('/copy')).warnings.at(-1)).toContain(`${FOLDER} has no snapshot that fits`)
   for (const { findings } of [await wal.verify(), await verifyWal('/copy', { fileSystem })])

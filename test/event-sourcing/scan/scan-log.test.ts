@@ -541,7 +541,7 @@ test.skipIf(process.platform === 'win32')("uses the log's fileMode, and writes o
   const own = `${directory}/snapshots/total`
   expect([own, `${own}/${readdirSync(own)[0]}`].map(path => statSync(path).mode & 0o777)).toEqual([0o750, 0o640])
   symlinkSync(own, `${directory}/snapshots/linked`)
-  await expect(centsOf(scan('linked'))).rejects.toThrow('ELOOP')
+  await expect(centsOf(scan('linked'))).rejects.toThrow('is a symbolic link')
 
   rmSync(directory, { recursive: true })
   mkdirSync(directory)

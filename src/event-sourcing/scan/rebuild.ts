@@ -1,0 +1,88 @@
+import { dirname } from 'node:path'
+import { WalError } from '../../core/errors.js'
+import { internalsOf } from '../../core/internals.js'
+import { canRebuildView, hasLostState } from '../../core/lost-view.js'
+import type { WalBase } from '../../core/types/log.js'
+import { CONSUMER_NAME } from '../../core/validate.js'
+import { VIEWS_GUIDE, viewOfHold } from '../../core/view-name.js'
+import { ignoreMissing } from '../../file-system/errno.js'
+import { withIoErrors } from '../../file-system/io-error.js'
+import { nodeFileSystem } from '../../file-system/node.js'
+import type { FileSystem } from '../../file-system/types.js'
+import { findLastErased } from '../../log/reading/last-erased.js'
+import { readSnapshot } from '../../segments/snapshots/snapshot-file.js'
+import { snapshotsAmong } from '../../segments/snapshots/snapshot-folder.js'
+import type { ViewHold } from './hold.js'
+import type { View } from './options.js'
+
+/** Refuses to start a view whose replay would give too low a state. `canRebuildView()` has the rule. */
+export class RebuildCheck<T, State> {
+  readonly #wal: WalBase<T>
+  readonly #view: View<T, State>
+  readonly #hold: ViewHold<T, State>
+  readonly #fs: FileSystem
+
+  constructor(wal: WalBase<T>, view: View<T, State>, hold: ViewHold<T, State>) {
+    this.#wal = wal
+    this.#view = view
+    this.#hold = hold
+    this.#fs = (internalsOf(wal)!.fileSystem as FileSystem | undefined) ?? nodeFileSystem
+  }
+
+  /** `snapshotIndex` is that of the snapshot which the store has loaded, if any. */
+  async assertCanStart(snapshotIndex: number | undefined): Promise<void> {
+    const { log, history } = internalsOf(this.#wal)!
+    if (snapshotIndex === undefined && !history.hasFirstEntry) throw await this.#trimmedError()
+
+    const remaining = { snapshotIndex, holdIndex: this.#hold.storedIndex }
+    if (!hasLostState(remaining)) return
+    // A new revision asks for a state from the entries that are left.
+    if (snapshotIndex === undefined && (await this.#hasOtherRevision())) return
+
+    const { firstIndex } = log
+    const lastErasedIndex = await findLastErased(log, snapshotIndex === undefined ? firstIndex : snapshotIndex + 1)
+    if (!canRebuildView({ firstIndex, epochs: history.epochs, lastErasedIndex }, remaining))
+      throw this.#erasedError(lastErasedIndex)
+  }
+
+  #hasOtherRevision(): Promise<boolean> {
+    const { snapshots, revision } = this.#view
+    return withIoErrors('reading the snapshots in', snapshots.directory, async () => {
+      const names = (await this.#fs.list(snapshots.directory).catch(ignoreMissing)) ?? []
+      for (const { path } of snapshotsAmong(snapshots.directory, names)) {
+        const read = await readSnapshot(this.#fs, path)
+        if ('metadata' in read && read.metadata.revision !== revision) return true
+      }
+      return false
+    })
+  }
+
+  async #trimmedError(): Promise<WalError> {
+    const { name, snapshots } = this.#view
+    const { directory, firstIndex, committedIndex: lastIndex } = this.#wal
+    const problem = `The view '${name}' has no snapshot in ${snapshots.directory}, and the log in ${directory} no longer has the entries that a new view needs: it starts at index ${firstIndex}.`
+    const others = (await this.#otherViews()).map(other => `'${other}'`).join(', ')
+    const ifRenamed = `The existing views are ${others}. If you have renamed one of them, see ${VIEWS_GUIDE}#renaming-a-view.`
+    const ifLost = `If its files are lost, restore a backup, as ${VIEWS_GUIDE}#recovering-a-view shows.`
+    const ifNew = `Only if the view has never run, and may leave out the deleted entries, save its first snapshot as ${VIEWS_GUIDE}#adding-a-view-later shows.`
+
+    const sentences = [problem]
+    if (others !== '') sentences.push(ifRenamed)
+    sentences.push(ifLost, this.#hold.storedIndex === undefined ? ifNew : 'Its hold shows that it has run before.')
+    return new WalError('WAL_INDEX_OUT_OF_RANGE', sentences.join(' '), { index: 0, firstIndex, lastIndex })
+  }
+
+  async #otherViews(): Promise<string[]> {
+    // The list only adds to the message of another error.
+    const folders = await this.#fs.list(dirname(this.#view.snapshots.directory)).catch(() => [])
+    const saved = this.#wal.consumers().filter(({ checkpointIndex }) => checkpointIndex > 0)
+    const names = new Set([...folders, ...saved.flatMap(({ name }) => viewOfHold(name) ?? [])])
+    return [...names].filter(name => name !== this.#view.name && CONSUMER_NAME.test(name)).sort()
+  }
+
+  #erasedError(index: number): WalError {
+    const { name, snapshots } = this.#view
+    const message = `The view '${name}' has lost its newest snapshot, and the log in ${this.#wal.directory} cannot rebuild it: entry ${index}, which it may have counted, was erased. Restore a backup. Only if the view may leave out the erased entries, move ${snapshots.directory} out of the log, and delete the consumer '${this.#hold.name}'. See ${VIEWS_GUIDE}#recovering-a-view`
+    return new WalError('WAL_ERASED', message, { index })
+  }
+}

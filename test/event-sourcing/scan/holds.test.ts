@@ -1,0 +1,297 @@
+import { pipeline } from 'node:stream/promises'
+import { firstValueFrom } from 'rxjs'
+import { describe, expect, onTestFinished, test } from 'vitest'
+import { repairWal, trimWal, verifyWal } from '../../../src/extensions/admin/index.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { followWal, json, openWal, type Wal } from '../../../src/index.js'
+import { scanLog } from '../../../src/rxjs.js'
+import { fakeLogger } from '../../helpers/fake-logger.js'
+import { until } from '../../helpers/waiting.js'
+
+const FOLDER = '/log/snapshots/daily'
+const HOLD = 'walrus.view.daily'
+const COUNTING = { initial: () => 0, evolve: (count: number) => count + 1, saveIntervalMs: 3_600_000 }
+
+const bounded = (holdForConsumers: string[] | boolean) => ({ retention: { maxBytes: 256 * 1024, holdForConsumers } })
+const lines = (count: number): string[] => Array(count).fill('x'.repeat(1000))
+const counter = (wal: Wal<string>, options = {}, name = 'daily') => scanLog(wal, name, { ...COUNTING, ...options })
+
+function setUp() {
+  const fileSystem = new SimulatedFileSystem()
+  async function open(options = {}, path = '/log') {
+    const wal = await openWal(path, { encoding: json<string>(), fileSystem, logger: fakeLogger().logger, ...options })
+    onTestFinished(() => wal.close())
+    return wal
+  }
+  async function query(options = {}, { name = 'daily', path = '/log' } = {}) {
+    await using wal = await open({}, path)
+    return await firstValueFrom(counter(wal, options, name))
+  }
+  /** Leaves a closed log of 20 entries, of which the view has saved the first 10. */
+  async function record(firstIndex = 1) {
+    await using wal = await open()
+    await wal.appendBatch(lines(10))
+    await firstValueFrom(counter(wal))
+    await wal.truncateBefore(firstIndex)
+    await wal.appendBatch(lines(10))
+    await wal.rotate()
+  }
+  const snapshotPaths = () => fileSystem.listSync(FOLDER).map(name => `${FOLDER}/${name}`)
+  const moveFolder = (to = '/away') => fileSystem.rename(FOLDER, to)
+  return { fileSystem, open, query, record, snapshotPaths, moveFolder }
+}
+
+describe('a name in holdForConsumers', () => {
+  test('is refused for a consumer if a view has it, also after a restart', async () => {
+    const { open } = setUp()
+    const wal = await open(bounded(['daily']))
+    const view = counter(wal)
+    expect(() => wal.consumer('daily')).toThrow('belongs to a view')
+    await firstValueFrom(view)
+    await wal.close()
+
+    const reopened = await open(bounded(['daily']))
+    expect(() => reopened.consumer('daily')).toThrow(expect.objectContaining({ code: 'WAL_INVALID_OPTION' }))
+  })
+
+  test('is refused for a view if a consumer has it, until that consumer is deleted', async () => {
+    const { open } = setUp()
+    const wal = await open(bounded(['daily']))
+    const consumer = wal.consumer('daily')
+    expect(() => counter(wal)).toThrow('belongs to a consumer')
+    await wal.append('one')
+    await consumer.seek('end')
+    await consumer.close()
+    expect(() => counter(wal)).toThrow('belongs to a consumer')
+    await wal.close()
+
+    const reopened = await open(bounded(['daily']))
+    expect(() => counter(reopened)).toThrow('belongs to a consumer')
+    await reopened.deleteConsumer('daily')
+    expect(await firstValueFrom(counter(reopened))).toBe(1)
+  })
+
+  test('holds for both if each had a checkpoint before it was listed', async () => {
+    const { open, record } = setUp()
+    await record()
+    const unlisted = await open()
+    await unlisted.consumer('daily').seek(3)
+    await unlisted.close()
+
+    const wal = await open(bounded(['daily']))
+    wal.consumer('daily')
+    expect(await firstValueFrom(counter(wal))).toBe(20)
+    await wal.truncateBefore(21, { keepHeld: true })
+    expect(wal.firstIndex).toBe(3)
+  })
+})
+
+test('a name has at most 116 characters', async () => {
+  const { query } = setUp()
+  expect(await query({}, { name: 'n'.repeat(116) })).toBe(0)
+  await expect(query({}, { name: 'n'.repeat(117) })).rejects.toThrow(/scanLog.*1 to 116/)
+})
+
+describe('the unsaved entries of a view', () => {
+  const REFUSAL = { code: 'WAL_UNSUPPORTED', heldBy: ["view 'daily'"], message: expect.stringContaining('keepHeld') }
+
+  test.each([{}, bounded(false), bounded(['daily'])])('stop truncateBefore() in a log with %j', async options => {
+    const { open, query, record } = setUp()
+    await record()
+    const wal = await open(options)
+    await expect(wal.truncateBefore(12)).rejects.toMatchObject(REFUSAL)
+    await expect(wal.truncateBefore(22)).rejects.toMatchObject({ code: 'WAL_INDEX_OUT_OF_RANGE' })
+    expect(wal.firstIndex).toBe(1)
+
+    await wal.truncateBefore(21, { keepHeld: true })
+    expect(wal.firstIndex).toBe(11)
+    await wal.close()
+    await expect(wal.truncateBefore(12)).rejects.toMatchObject({ code: 'WAL_CLOSED' })
+    expect(await query()).toBe(20)
+  })
+
+  test('stop truncateBefore() before its first run, and once it has counted them', async () => {
+    const wal = await setUp().open()
+    await wal.appendBatch(lines(5))
+    const view = counter(wal)
+    await expect(wal.truncateBefore(2)).rejects.toMatchObject(REFUSAL)
+
+    view.subscribe()
+    await firstValueFrom(view)
+    await wal.append('unsaved')
+    expect(await firstValueFrom(view)).toBe(6)
+    await expect(wal.truncateBefore(7)).rejects.toMatchObject(REFUSAL)
+    await wal.truncateBefore(6)
+  })
+
+  test('can be truncated after waitForProcessed(), as the refusal advises', async () => {
+    const { open, fileSystem } = setUp()
+    const wal = await open()
+    fileSystem.slow = () => new Promise(resolve => setImmediate(resolve))
+    counter(wal, { saveIntervalMs: 1 }).subscribe()
+    for (let index = 1; index <= 5; index++) {
+      await wal.append('next')
+      await wal.waitForProcessed('daily', index)
+      await wal.truncateBefore(index + 1)
+    }
+    expect(wal.firstIndex).toBe(6)
+  })
+
+  test('stop truncateBefore() after a query whose save was postponed', async () => {
+    const { open, record, fileSystem } = setUp()
+    await record()
+    const wal = await open(bounded(['daily']))
+    fileSystem.capacityBytes = fileSystem.usedBytes
+    expect(await firstValueFrom(counter(wal))).toBe(20)
+    await expect(wal.truncateBefore(21)).rejects.toMatchObject(REFUSAL)
+  })
+
+  test('pause a log whose retention ignores consumers, until the view is retired', async () => {
+    const { open, record, moveFolder } = setUp()
+    await record()
+    const wal = await open(bounded(false))
+    const writing = pipeline(lines(400), wal.writable())
+    await until(() => wal.status === 'paused')
+    await expect(wal.truncateBefore(30)).rejects.toMatchObject(REFUSAL)
+    expect(wal.firstIndex).toBe(1)
+
+    await moveFolder()
+    await wal.deleteConsumer(HOLD)
+    await writing
+  })
+
+  test('stop a forced trim until the folder is moved away', async () => {
+    const { record, moveFolder, fileSystem } = setUp()
+    await record()
+    const trim = () => trimWal('/log', { before: 21, force: true, fileSystem })
+    expect(await trim()).toMatchObject({ firstIndex: 11, heldBy: [HOLD] })
+    await moveFolder()
+    expect(await trim()).toMatchObject({ firstIndex: 21, heldBy: [] })
+  })
+})
+
+describe('a view of a compacted log', () => {
+  /** The view has counted 3 entries, of which the first is erased. `older` is its snapshot from before them. */
+  async function setUpCompacted() {
+    const context = setUp()
+    await using wal = await context.open()
+    const view = counter(wal)
+    await firstValueFrom(view)
+    const path = context.snapshotPaths()[0]!
+    const older = { path, bytes: context.fileSystem.contents(path) }
+    for (const key of ['a', 'b']) await wal.append('order', { key })
+    await wal.deleteKey('a', 'deleted')
+    await firstValueFrom(view)
+    expect(await wal.compact()).toMatchObject({ erasedEntries: 1 })
+    return { ...context, older }
+  }
+
+  test.each(['removed', 'damaged', 'older'])('is lost if its snapshot is %s, in every copy', async harm => {
+    const { fileSystem, open, query, snapshotPaths, moveFolder, older } = await setUpCompacted()
+    if (harm === 'removed') await moveFolder()
+    else fileSystem.place(snapshotPaths()[0]!, Buffer.from('damaged'))
+    if (harm === 'older') fileSystem.place(older.path, older.bytes)
+
+    const wal = await open()
+    expect((await wal.backup('/copy')).lostViews).toEqual(['daily'])
+    expect((await wal.verify()).ok).toBe(false)
+    await wal.close()
+    const { findings } = await repairWal('/log', { strategy: 'salvage', dryRun: false, fileSystem })
+    expect(findings.at(-1)?.message).toContain('erased')
+    for (const path of ['/log', '/copy', '/log.repaired']) {
+      await expect(query({}, { path })).rejects.toMatchObject({ code: 'WAL_ERASED', index: 1 })
+      expect((await verifyWal(path, { fileSystem })).findings.at(-1)?.message).toContain('erased')
+    }
+  })
+
+  test('is built from the remaining entries if it is new, or its hold was deleted', async () => {
+    const { open, query, moveFolder } = await setUpCompacted()
+    expect([await query(), await query({}, { name: 'new' })]).toEqual([3, 2])
+    await moveFolder()
+    const wal = await open()
+    await wal.deleteConsumer(HOLD)
+    expect(await firstValueFrom(counter(wal))).toBe(2)
+    expect((await wal.verify()).findings).toEqual([])
+  })
+
+  test('is rebuilt for a new revision, after power loss at any step', async () => {
+    const { fileSystem, open } = await setUpCompacted()
+    const wal = await open()
+    const images: SimulatedFileSystem[] = []
+    fileSystem.slow = () => void images.push(fileSystem.crashImage({ seed: images.length }))
+    expect(await firstValueFrom(counter(wal, { revision: 2 }))).toBe(2)
+
+    expect(images.length).toBeGreaterThan(10)
+    for (const image of [...images]) {
+      await using restarted = await open({ fileSystem: image })
+      expect(await firstValueFrom(counter(restarted, { revision: 2 }))).toBe(2)
+    }
+  })
+
+  test('falls back to an older snapshot that follows the erased entries', async () => {
+    const { fileSystem, open, query, snapshotPaths } = await setUpCompacted()
+    const wal = await open()
+    await wal.append('later')
+    await firstValueFrom(counter(wal))
+    fileSystem.place(snapshotPaths().sort().at(-1)!, Buffer.from('damaged'))
+    expect((await wal.backup('/copy')).lostViews).toEqual([])
+    expect(await query({}, { path: '/copy' })).toBe(4)
+  })
+
+  test('is rebuilt if only truncated entries were erased', async () => {
+    const { open, query, record, moveFolder } = setUp()
+    await record()
+    const wal = await open()
+    await wal.truncateAfter(15)
+    expect(await wal.compact()).toMatchObject({ erasedEntries: 5 })
+    await moveFolder()
+    expect((await wal.backup('/copy')).lostViews).toEqual([])
+    expect(await query({}, { path: '/copy' })).toBe(15)
+  })
+
+  test('is lost on a follower if it has moved its hold before', async () => {
+    const { fileSystem, open } = await setUpCompacted()
+    const hold = (await open()).consumer('remote')
+    await hold.seek('end')
+    await using follower = await followWal('/log', { encoding: json<string>(), fileSystem })
+    const moveHold = (position: string) => hold.seek({ position })
+    const view = scanLog(follower, 'remote', { ...COUNTING, directory: '/views', moveHold })
+    await expect(firstValueFrom(view)).rejects.toMatchObject({ code: 'WAL_ERASED' })
+  })
+})
+
+describe('renaming and retiring', () => {
+  test('the refusal of a new view names it and the existing ones, and leaves nothing behind', async () => {
+    const { fileSystem, query, record } = setUp()
+    await record(11)
+    await expect(query({}, { name: 'days' })).rejects.toThrow(/'days'.*existing views are 'daily'.*#adding-a-view/)
+    expect(fileSystem.listSync('/log/snapshots')).toEqual(['daily'])
+    expect(fileSystem.listSync('/log/consumers')).toEqual([HOLD])
+  })
+
+  test('a view that has run before is not advised to start anew', async () => {
+    const { query, record, moveFolder } = setUp()
+    await record(11)
+    await moveFolder()
+    const { message } = await query().catch(error => error)
+    expect(message).toContain('restore a backup')
+    expect(message).not.toContain('#adding-a-view')
+  })
+
+  test('a renamed view keeps its count, and its old hold is deleted only by its full name', async () => {
+    const { open, record, moveFolder } = setUp()
+    await record(11)
+    const wal = await open(bounded(['days']))
+    const refusal = { code: 'WAL_UNSUPPORTED', message: expect.stringContaining(`delete the consumer '${HOLD}'`) }
+    await expect(wal.deleteConsumer(HOLD)).rejects.toMatchObject(refusal)
+    await moveFolder('/log/snapshots/days')
+    await expect(wal.deleteConsumer('daily')).rejects.toMatchObject(refusal)
+    await wal.deleteConsumer(HOLD)
+    await wal.deleteConsumer('daily')
+
+    const view = counter(wal, {}, 'days')
+    view.subscribe()
+    await pipeline(lines(400), wal.writable())
+    expect(await firstValueFrom(view)).toBe(420)
+  })
+})
