@@ -125,7 +125,8 @@ function writeSampleFile(): string {
 //
 // Before you go to production:
 // - Raise the two bounds, which are tiny here. Each save writes the whole view, so raise SAVE_INTERVAL_MS too.
-//   The default is 10 seconds.
+//   The default is 10 seconds, and more for a large view.
+// - After the first run, pass `createIfMissing: false` to openWal(). Otherwise a missing directory starts a new log.
 // - The snapshots are the only record of the deleted readings. `walrus-wal backup` copies them with the running log.
 // - A changed addReading() continues from the old totals. To compute them again, import into a new directory.
 //   If you no longer have the input, see "Changing a view" and "Adding a view later" in docs/guides/projections.md.

@@ -12,6 +12,7 @@ import { compileExamples } from './compile.js'
 const MAX_BYTES = 256 * 1024
 /** The retention guide also allows the reserve, metadata and one consumer. */
 const MAX_DIRECTORY_BYTES = MAX_BYTES + (256 + 32 + 8) * 1024
+const SNAPSHOTS = 'data/log/snapshots/daily'
 const MOMENTS = ['commit', 'new segment', 'before snapshot', 'after snapshot', 'paused', 'saved while paused'] as const
 
 type Reading = { time: string; celsius: number }
@@ -164,9 +165,9 @@ class Recorder {
 
   /** Cuts the end off the newest snapshots. */
   damageSnapshots(count = Number.POSITIVE_INFINITY): void {
-    const names = readdirSync(this.path('data/snapshots')).filter(name => name.endsWith('.snapshot'))
+    const names = readdirSync(this.path(SNAPSHOTS)).filter(name => name.endsWith('.snapshot'))
     for (const name of names.sort().slice(-count)) {
-      const path = this.path('data/snapshots', name)
+      const path = this.path(SNAPSHOTS, name)
       truncateSync(path, statSync(path).size - 3)
     }
   }
@@ -199,9 +200,9 @@ describe('the recorder, on a year of weather', () => {
   })
 
   it('ends with the error of a projection that fails while the log is full', async () => {
-    const hold =
-      "{ name: 'daily', seek: () => new Promise((_, reject) => wal.on('pause', () => reject(Error('no ' + 'view')))) }"
-    await new Recorder(year, ["wal.consumer('daily')", hold]).expectError('no view')
+    const failAtPause = "new Promise((_, reject) => wal.on('pause', () => reject(Error('no ' + 'view'))))"
+    const breakHold = `Object.getPrototypeOf(wal.consumer('walrus.view.daily')).seek = () => ${failAtPause}`
+    await new Recorder(year, ['const projection', `${breakHold}\nconst projection`]).expectError('no view')
   })
 })
 
@@ -351,17 +352,20 @@ describe('the recorder, with damaged files', () => {
 
   it('fails without its snapshots, and continues once they are restored', async () => {
     const recorder = await recordLargeDay()
-    cpSync(recorder.path('data/snapshots'), recorder.path('backup'), { recursive: true })
-    rmSync(recorder.path('data/snapshots'), { recursive: true })
+    cpSync(recorder.path(SNAPSHOTS), recorder.path('backup'), { recursive: true })
+    rmSync(recorder.path(SNAPSHOTS), { recursive: true })
     await recorder.expectError('no longer has the entries that a new view needs')
-    cpSync(recorder.path('backup'), recorder.path('data/snapshots'), { recursive: true })
+    cpSync(recorder.path('backup'), recorder.path(SNAPSHOTS), { recursive: true })
     await recorder.expectExact()
   })
 
-  it('fails without its log', async () => {
+  it('fails without its log if it has the option that its list for production names', async () => {
+    expect(readProjectFile('examples/6-recorder.ts')).toContain('`createIfMissing: false`')
     const recorder = await recordLargeDay()
+    recorder.setEdits(['encoding: json', 'createIfMissing: false, encoding: json'])
+    await recorder.expectExact()
     rmSync(recorder.path('data/log'), { recursive: true })
-    await recorder.expectError('WAL_MISMATCH')
+    await recorder.expectError('WAL_NOT_FOUND')
   })
 })
 
@@ -370,7 +374,6 @@ describe('the recorder, on a simulated disk', () => {
   const simulated: Edit[] = [
     ['const SAVE_INTERVAL_MS', 'const { fileSystem, logger, console } = globalThis.machine\nconst SAVE_INTERVAL_MS'],
     ['encoding: json', 'fileSystem, logger, encoding: json'],
-    ['/snapshots`)', '/snapshots`, { fileSystem })'],
   ]
   const seeds = Array.from({ length: IS_SOAK ? 30 : 3 }, (_, n) => n + 1)
 
