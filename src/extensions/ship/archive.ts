@@ -7,6 +7,7 @@
  */
 import { assertLittleEndian } from '../../codec/byte-order.js'
 import { WalError } from '../../core/errors.js'
+import type { IndexRange } from '../../core/types/reports.js'
 import { integerOf, objectWith, rules, secret } from '../../core/validate.js'
 import { bisect } from '../../util/arrays.js'
 import { isCount, isTime } from '../../util/shape.js'
@@ -483,6 +484,17 @@ export interface EntryRange {
 
 export function hasEntries(range: EntryRange | undefined): range is EntryRange {
   return range !== undefined && range.lastIndex >= range.firstIndex
+}
+
+export function mergeRanges(ranges: readonly EntryRange[]): IndexRange[] {
+  const merged: EntryRange[] = []
+  for (const { firstIndex, lastIndex } of ranges.filter(hasEntries).sort((a, b) => a.firstIndex - b.firstIndex)) {
+    const previous = merged.at(-1)
+    if (previous !== undefined && firstIndex <= previous.lastIndex + 1)
+      previous.lastIndex = Math.max(previous.lastIndex, lastIndex)
+    else merged.push({ firstIndex, lastIndex })
+  }
+  return merged.map(range => ({ ...range, count: range.lastIndex - range.firstIndex + 1 }))
 }
 
 function hasAllSources(compacted: ObjectRef, following: readonly ObjectRef[]): boolean {

@@ -3,7 +3,7 @@
  *
  * 1. Find the last restore point at or before the start of the window. It needs no object below its `base`.
  * 2. Write a marker, which makes the objects below that base obsolete.
- * 3. Delete the obsolete objects, except claims.
+ * 3. Delete the obsolete objects, except claims, and the snapshots from before those of that point.
  *
  * Invariant: `base` never decreases from one complete point to the next, because a shipper reuses only extents at or
  * above the base of the newest point, even after a takeover. No present or future point in the window can need a
@@ -11,7 +11,6 @@
  * run deletes the rest.
  */
 import { checkArgument, checkOptions, rules } from '../../core/validate.js'
-import { minimum } from '../../util/arrays.js'
 import { systemClock } from '../../util/clock.js'
 import {
   Archive,
@@ -23,8 +22,8 @@ import {
   storeRule,
 } from './archive.js'
 import { isClaim } from './object.js'
-import { partsBelow } from './snapshots.js'
-import type { ArchiveStore, StoredObject } from './store.js'
+import { listParts, oldestSnapshotFrom } from './snapshots.js'
+import type { ArchiveStore } from './store.js'
 import { wrapStoreError } from './store-client.js'
 import type { PruneOptions, PruneReport } from './types.js'
 
@@ -53,8 +52,8 @@ export async function pruneArchive(store: ArchiveStore, options: PruneOptions): 
 
     return {
       dryRun,
-      objects: plan.objects.length + plan.parts.length,
-      bytes: [...plan.objects, ...plan.parts].reduce((sum, { bytes }) => sum + bytes, 0),
+      objects: plan.objects.length,
+      bytes: plan.objects.reduce((sum, { bytes }) => sum + bytes, 0),
       oldestAt,
     }
   } catch (error) {
@@ -79,8 +78,6 @@ export function ignoreJump(archive: Archive, windowStart: number, maxAgeMs: numb
 interface PrunePlan {
   marker: PruneMarker | undefined
   objects: ObjectRef[]
-  /** Of snapshots. */
-  parts: StoredObject[]
 }
 
 /** Without `windowStart`, selects only what an interrupted compaction or prune left. */
@@ -105,14 +102,13 @@ export function planPrune(archive: Archive, windowStart: number | undefined): Pr
 
     const advances = oldest !== undefined && (expired.length > 0 || archive.holes().some(({ last }) => last < keepFrom))
     const marker = advances ? { sequence: keepFrom, time: oldest.time, firstIndex: oldest.firstIndex } : undefined
-    // Snapshots are uploaded one at a time, so no later point names one from before these.
-    const named = (oldest?.snapshots ?? []).flatMap(([, snapshot]) => snapshot?.sequence ?? [])
-    const parts = await partsBelow(archive, named.length > 0 ? minimum(named) : keepFrom)
-    return { marker, objects: objects.sort((a, b) => a.last - b.last), parts }
+    const snapshotsFrom = oldest === undefined ? keepFrom : oldestSnapshotFrom(oldest)
+    const parts = snapshotsFrom > 1 ? (await listParts(archive)).filter(({ last }) => last < snapshotsFrom) : []
+    return { marker, objects: [...objects, ...parts].sort((a, b) => a.last - b.last) }
   })
 }
 
-export async function prune(archive: Archive, { marker, objects, parts }: PrunePlan): Promise<void> {
+export async function prune(archive: Archive, { marker, objects }: PrunePlan): Promise<void> {
   const { client } = archive
   if (marker !== undefined) {
     await client.put(markerName(marker), Buffer.from('\n'))
@@ -120,7 +116,6 @@ export async function prune(archive: Archive, { marker, objects, parts }: PruneP
     archive.objects = archive.objects.filter(({ last }) => last >= marker.sequence)
   }
   await archive.delete(objects)
-  for (const { name } of parts) await client.delete(name)
   archive.obsolete = archive.obsolete.filter(({ last }) => last >= archive.firstSequence)
   // Two markers stay, so that a listing that races with this run sees at least one.
   for (const superseded of archive.markers.slice(0, -2)) await client.delete(markerName(superseded))

@@ -1,165 +1,270 @@
-import { createHash, randomBytes } from 'node:crypto'
-import { isConsumerName } from '../../checkpoints/name.js'
 import { MAX_EPOCHS } from '../../codec/metadata/manifest.js'
+import type { Position } from '../../core/backend.js'
 import { reasonOf } from '../../core/errors.js'
-import { parsePosition } from '../../core/position.js'
+import { originIndex, parsePosition } from '../../core/position.js'
+import { viewHoldName } from '../../core/view-name.js'
 import { isMissing } from '../../file-system/errno.js'
-import { assertNotLinked } from '../../file-system/linked-directory.js'
-import { readFile } from '../../file-system/transfer.js'
+import { readWhole } from '../../file-system/transfer.js'
 import type { FileSystem } from '../../file-system/types.js'
 import type { FollowView } from '../../segments/follower/view.js'
-import {
-  encodeSnapshot,
-  parseSnapshotIndex,
-  readSnapshot,
-  type SnapshotMetadata,
-} from '../../segments/snapshots/snapshot-file.js'
+import { decodeSnapshot, peekSnapshot } from '../../segments/snapshots/snapshot-file.js'
+import { fitOf } from '../../segments/snapshots/snapshot-fit.js'
+import { listSnapshots, listViews } from '../../segments/snapshots/snapshot-folder.js'
+import { withClosing } from '../../util/promises.js'
 import type { Archive } from './archive.js'
 import { erasuresOf } from './backlog.js'
 import type { ObjectInfo, RestorePoint, SnapshotRef } from './object.js'
-import { hasAllParts, isInHistory, partName, SNAPSHOTS_PREFIX } from './snapshots.js'
+import { findMissingPart, isInHistory, RECOVERY_GUIDE, viewsOf, writeParts } from './snapshots.js'
+import { prefetch } from './store-client.js'
 
-/** The log's state, the oldest upload that it needs, and the header of the next upload. */
+const MISSING_FILES = `It has a hold, but its snapshots are missing from the log. See ${RECOVERY_GUIDE}`
+
+export interface SnapshotUploaderConfig {
+  archive: Archive
+  fs: FileSystem
+  logDirectory: string
+  /** Whether the shipper runs on the log's writer, and so stops whenever the program does. */
+  isWriter: boolean
+  partBytes: number
+  log: (level: 'info' | 'warn', fields: object, message: string) => void
+  onPart: (storedBytes: number) => void
+  /** Makes the shipper look at the log again without waiting for its interval. */
+  wake: () => void
+}
+
+/** The start of an upload of entries. */
 interface Moment {
   log: FollowView
+  /** The oldest upload that the log's segments need. */
   base: number
+  /** The header of the next object. */
   info: ObjectInfo
 }
 
-interface Uploaded {
-  snapshot: SnapshotRef
-  /** While this is unchanged, the snapshot and the entries after it give the same state as any later snapshot. */
+/** A snapshot file that fitted the log at `moment`. */
+interface LocalSnapshot {
+  path: string
+  position: Position
+  /** See `SnapshotRef.erasures`. */
+  erasures: number
+  /** Two snapshots with the same context give the same state once the later entries are replayed. */
   context: string
-  /** The oldest upload that the entries after it need. */
-  base: number
+  moment: Moment
 }
 
-/** Replaces the archived snapshots that no longer serve, in the background. Entries never wait for it. See snapshots.ts. */
+/** A view whose folder has snapshots that the log has not left behind. */
+interface TrackedView {
+  readonly name: string
+  /** If the program created the view while this shipper ran, the log's count of erasures before that. */
+  readonly erasuresAtCreation: number | undefined
+  corruptPaths: string[]
+  newest?: LocalSnapshot | undefined
+  /** The last upload of this shipper. */
+  uploaded?: { source: LocalSnapshot; ref: SnapshotRef; status: 'stored' | 'named' | 'lost' }
+  problem?: string | undefined
+}
+
+/**
+ * Keeps a usable snapshot of each view in the archive. See snapshots.ts for the stored form.
+ *
+ * 1. Before each upload of entries, `check()` reads the metadata of each view's newest snapshot.
+ * 2. The snapshots that are due go up in the background, one at a time, so that entries keep their share of the link.
+ * 3. `addTo()` names them in the next restore point. A crash before that is stored leaves the previous ones in effect.
+ */
 export class SnapshotUploader {
-  /** By view. */
-  readonly problems = new Map<string, string>()
-  /** Never rejects. */
-  running: Promise<void> | undefined
-  readonly #archive: Archive
-  readonly #fs: FileSystem
-  readonly #directory: string
-  readonly #partBytes: number
-  readonly #corruptPaths = new Set<string>()
-  readonly #uploaded = new Map<string, Uploaded>()
-  #views: string[] = []
+  readonly #config: SnapshotUploaderConfig
+  readonly #views = new Map<string, TrackedView>()
+  /** The views that have a hold and an archived snapshot, but whose own files are gone. */
+  #missingViews: string[] = []
+  /** The log's count of erasures at the last check, and its last index when that count was first seen. */
+  #erasure: { count: number; lastIndex: number } | undefined
+  #running: Promise<void> | undefined
 
-  constructor(archive: Archive, fs: FileSystem, logDirectory: string, partBytes: number) {
-    this.#archive = archive
-    this.#fs = fs
-    this.#directory = `${logDirectory}/${SNAPSHOTS_PREFIX}`
-    this.#partBytes = partBytes
+  constructor(config: SnapshotUploaderConfig) {
+    this.#config = config
   }
 
-  get hasViews(): boolean {
-    return this.#views.length > 0
+  /** The views that cannot be archived. */
+  get problems(): { view: string; reason: string }[] {
+    const problems = this.#missingViews.map(view => ({ view, reason: MISSING_FILES }))
+    for (const { name, problem } of this.#views.values())
+      if (problem !== undefined) problems.push({ view: name, reason: problem })
+    return problems
   }
 
-  /** Finds the views, and starts the uploads that are due, unless some are running. */
-  async start(moment: Moment): Promise<void> {
-    const views: string[] = []
-    for (const view of ((await this.#list(this.#directory.slice(0, -1))) ?? this.#views).filter(isConsumerName))
-      if ((await this.#recentPaths(view, moment.log))?.length !== 0) views.push(view)
-    this.#views = views
-    for (const byView of [this.problems, this.#uploaded])
-      for (const view of byView.keys()) if (!views.includes(view)) byView.delete(view)
-    this.running ??= this.#updateAll(moment).finally(() => (this.running = undefined))
+  /** The views that need an upload, or a restore point that names it. */
+  get pendingViews(): string[] {
+    const pending = [...this.#views.values()].filter(view => view.uploaded?.status !== 'named' || isDue(view))
+    return pending.map(({ name }) => name)
   }
 
-  /** Names the newest stored snapshots in `point`. If the log has passed one, lowers `base`, so that pruning keeps its entries. */
+  /** Waits for the uploads that have started. Never rejects. */
+  async settled(): Promise<void> {
+    await this.#running
+  }
+
+  /** Finds the snapshots that are due, and starts their upload without waiting for it. Never rejects. */
+  async check(moment: Moment, previous: RestorePoint | undefined): Promise<void> {
+    const { archive, fs, logDirectory, isWriter } = this.#config
+    const erasuresAtCreation = isWriter ? this.#erasure?.count : undefined
+    const count = erasuresOf(moment.log)
+    if (count !== this.#erasure?.count) this.#erasure = { count, lastIndex: count === 0 ? 0 : moment.log.lastIndex }
+
+    // An unreadable folder retires no view. Each one that the archive knows of reports that error instead.
+    const listed = await listViews(fs, logDirectory).catch(() => (previous ? viewsOf(previous) : []))
+    const checks = prefetch(new Set([...this.#views.keys(), ...listed]), archive.concurrency, async name => {
+      const view = this.#views.get(name) ?? { name, erasuresAtCreation, corruptPaths: [] }
+      return { view, hasFiles: await this.#checkView(view, moment) }
+    })
+    for await (const { view, hasFiles } of checks) {
+      if (hasFiles) this.#views.set(view.name, view)
+      else this.#views.delete(view.name)
+    }
+
+    if (this.#running !== undefined || ![...this.#views.values()].some(isDue)) return
+    this.#running = this.#uploadDue().finally(() => {
+      this.#running = undefined
+    })
+  }
+
+  /** Resolves to false if the view has no files, or only files that need deleted entries. */
+  async #checkView(view: TrackedView, moment: Moment): Promise<boolean> {
+    const { fs, logDirectory } = this.#config
+    try {
+      const files = await listSnapshots(fs, logDirectory, view.name)
+      const paths = files.filter(({ index }) => index >= moment.log.firstIndex - 1).map(({ path }) => path)
+      if (paths.length === 0) return false
+      view.corruptPaths = view.corruptPaths.filter(path => paths.includes(path))
+      view.newest = await this.#findNewest(view, paths, moment)
+      if (!isDue(view)) view.problem = undefined
+    } catch (error) {
+      // A file is missing if its view has replaced it since the listing.
+      if (isMissing(error)) return true
+      view.newest = undefined
+      this.#report(view, error)
+    }
+    return true
+  }
+
+  /** Skips a corrupt file, as the view itself would. One that cannot be read may be intact, so that error is thrown. */
+  async #findNewest(view: TrackedView, paths: string[], moment: Moment): Promise<LocalSnapshot> {
+    const epochs = moment.log.epochs.slice(-MAX_EPOCHS)
+    // The view may have saved since the log was read. addTo() waits until a point has reached that snapshot.
+    const extent = { logId: moment.info.logId, epochs, firstIndex: moment.log.firstIndex, lastIndex: Infinity }
+    for (const path of paths.filter(path => !view.corruptPaths.includes(path))) {
+      const head = await peekSnapshot(this.#config.fs, path)
+      if ('problem' in head) {
+        this.#skip(view, path, head.problem)
+        continue
+      }
+      const { metadata } = head
+      const position = parsePosition(metadata.position)!
+      if (fitOf(metadata, extent) === 'foreign' || !isInHistory(position, epochs)) continue
+
+      const erasures = this.#erasuresBefore(view, position, moment.log)
+      // A new epoch means a truncation or a restart, which may bring other code or a corrected state.
+      const context = JSON.stringify([metadata.revision, metadata.encoding, epochs.at(-1)!.id, erasures])
+      return { path, position, erasures, context, moment }
+    }
+    throw new Error(`No snapshot is intact and fits the log. See ${RECOVERY_GUIDE}`)
+  }
+
+  /** With `upTo`, compact() can pass a view's hold. The last erasure may then have removed entries after its snapshot. */
+  #erasuresBefore(view: TrackedView, { index }: Position, { manifest }: FollowView): number {
+    const { count, lastIndex } = this.#erasure!
+    if (view.erasuresAtCreation === count) return count
+    return index < Math.min(lastIndex, manifest.compactedIndex ?? 0) ? count - 1 : count
+  }
+
+  async #uploadDue(): Promise<void> {
+    for (const view of this.#views.values()) {
+      if (!isDue(view)) continue
+      try {
+        await this.#upload(view, view.newest!)
+        this.#config.wake()
+      } catch (error) {
+        if (isMissing(error)) this.#config.wake()
+        else this.#report(view, error)
+      }
+    }
+  }
+
+  async #upload(view: TrackedView, source: LocalSnapshot): Promise<void> {
+    const { archive, fs, partBytes, onPart } = this.#config
+    const { path, position, erasures, moment } = source
+    const content = await withClosing(await fs.open(path, 'read'), file => readWhole(file))
+    const read = decodeSnapshot(content)
+    if ('problem' in read) return this.#skip(view, path, read.problem)
+
+    const stored = await writeParts(archive, content, { info: moment.info, partBytes, onPart })
+    const ref = { ...stored, position, erasures, savedAt: Math.trunc(read.metadata.savedAt) }
+    view.uploaded = { source, ref, status: 'stored' }
+    view.problem = undefined
+  }
+
+  #skip(view: TrackedView, path: string, reason: string): void {
+    view.corruptPaths.push(path)
+    this.#config.log('warn', { path, reason }, 'snapshot skipped')
+  }
+
+  #report(view: TrackedView, error: unknown): void {
+    if (view.problem === undefined) this.#config.log('warn', { view: view.name, error }, 'cannot archive a view')
+    view.problem = reasonOf(error)
+  }
+
+  /** Names the newest stored snapshot of each view in `point`, and lowers its `base` to keep the entries after them. */
   addTo(point: RestorePoint, previous: RestorePoint | undefined): RestorePoint {
     const snapshots = new Map(previous?.snapshots)
+    const consumers = new Map(point.consumers)
     let { base } = point
-    for (const view of new Set([...snapshots.keys(), ...this.#views])) {
-      const uploaded = this.#uploaded.get(view)
-      const reached = uploaded && uploaded.snapshot.position.index <= point.end.lastIndex ? uploaded : undefined
-      const snapshot = reached?.snapshot ?? snapshots.get(view) ?? null
-      snapshots.set(view, snapshot)
-      if (!point.partial && snapshot && isCurrent(snapshot, point.firstIndex, point.base)) continue
-      if (!point.partial && !this.#views.includes(view)) snapshots.delete(view)
-      else if (snapshot) base = Math.min(base, Math.max(reached?.base ?? 0, previous?.base ?? 1))
-    }
-    return { ...point, base, snapshots: [...snapshots] }
-  }
 
-  async #updateAll(moment: Moment): Promise<void> {
-    for (const view of this.#views) {
-      try {
-        await this.#update(view, moment)
-        this.problems.delete(view)
-      } catch (error) {
-        // A file is missing if its view has saved twice since the listing.
-        if (!isMissing(error)) this.problems.set(view, reasonOf(error))
+    for (const name of new Set([...snapshots.keys(), ...this.#views.keys()])) {
+      const view = this.#views.get(name)
+      const hold = consumers.get(viewHoldName(name))
+      const isHeld = hold !== undefined && hold.index >= point.firstIndex - 1
+      // A view that is retired, or that the log has left behind, will never save again, and must not block pruning.
+      if (view === undefined && !(isHeld && snapshots.get(name))) {
+        snapshots.delete(name)
+        continue
       }
+
+      const isReached = view?.uploaded !== undefined && view.uploaded.ref.position.index <= point.end.lastIndex
+      const uploaded = isReached ? view.uploaded : undefined
+      const snapshot = uploaded?.ref ?? snapshots.get(name) ?? null
+      snapshots.set(name, snapshot)
+      // The hold would mark the view as lost. Without it, a restored log builds the view as this one just did.
+      if (snapshot === null && isNewOnErasedLog(view!, point, previous)) consumers.delete(viewHoldName(name))
+
+      // A first upload that is still running needs its entries too. `base` must never decrease: see prune.ts.
+      if (snapshot === null || point.partial || !isCurrent(snapshot, point.firstIndex, point.base))
+        base = Math.min(base, Math.max(uploaded?.source.moment.base ?? 0, previous?.base ?? 1))
+    }
+
+    this.#missingViews = [...snapshots.keys()].filter(name => !this.#views.has(name))
+    return { ...point, base, consumers: [...consumers], snapshots: [...snapshots] }
+  }
+
+  /** Must be called once a restorable point is stored. */
+  confirm({ snapshots = [] }: RestorePoint): void {
+    for (const [view, ref] of snapshots) {
+      const uploaded = this.#views.get(view)?.uploaded
+      if (uploaded?.status !== 'stored' || uploaded.ref !== ref) continue
+      uploaded.status = 'named'
+      this.#config.log('info', { view, index: ref.position.index }, 'snapshot archived')
     }
   }
 
-  async #update(view: string, { log, base, info }: Moment): Promise<void> {
-    const epochs = log.epochs.slice(-MAX_EPOCHS)
-    const last = this.#uploaded.get(view)
-    for (const path of (await this.#recentPaths(view, log)) ?? []) {
-      if (this.#corruptPaths.has(path)) continue
-      const head = await peekMetadata(this.#fs, path).catch(error => (isMissing(error) ? Promise.reject(error) : null))
-      const position = head && parsePosition(head.position)
-      if (!position || !isInHistory(position, epochs)) continue
-      const { revision, encoding, savedAt } = head
-      // A restart may bring other code or a corrected state. After an erasure, a replay lacks entries.
-      const erasures = erasuresOf(log)
-      const context = JSON.stringify([revision, encoding, epochs.at(-1)!.id, erasures])
-      if (last?.context === context && isCurrent(last.snapshot, log.firstIndex, base)) return
-
-      const read = await readSnapshot(this.#fs, path)
-      if ('metadata' in read) {
-        const stored = await this.#store(encodeSnapshot(read.metadata, read.state), info)
-        const snapshot = { ...stored, position, erasures, savedAt: Math.trunc(savedAt) }
-        this.#uploaded.set(view, { snapshot, context, base })
-        return
-      }
-      this.#corruptPaths.add(path)
-    }
-    throw new Error('no snapshot is readable and fits the log')
-  }
-
-  /** Newest first. There is none if the log has left the view behind. */
-  async #recentPaths(view: string, { firstIndex }: FollowView): Promise<string[] | undefined> {
-    const names = await this.#list(this.#directory + view)
-    const recent = names?.filter(name => (parseSnapshotIndex(name) ?? -1) >= firstIndex - 1)
-    return recent?.reverse().map(name => `${this.#directory}${view}/${name}`)
-  }
-
-  /** Resolves to undefined if the directory is unreadable. */
-  async #list(path: string): Promise<string[] | undefined> {
-    try {
-      await assertNotLinked(this.#fs, path)
-      return (await this.#fs.list(path)).toSorted()
-    } catch (error) {
-      return isMissing(error) || (error as NodeJS.ErrnoException).code === 'ENOTDIR' ? [] : undefined
-    }
-  }
-
-  async #store(content: Buffer, info: ObjectInfo) {
-    const { client, codec } = this.#archive
-    const name = { sequence: info.last, id: randomBytes(8).toString('hex') }
-    const hash = createHash('sha256')
-    const parts: number[] = []
-    for (let start = 0; start < content.length; start += this.#partBytes) {
-      const part = content.subarray(start, start + this.#partBytes)
-      await client.put(partName(name, parts.length), await codec.encode(info, { extents: [], points: [] }, part))
-      hash.update(part)
-      parts.push(part.length)
-    }
-    return { ...name, parts, sha256: hash.digest('hex') }
-  }
-
-  /** Makes the next upload replace the snapshots that the archive has lost. */
+  /** Makes the next check replace the snapshots that the store has lost. */
   async audit(): Promise<void> {
-    for (const uploaded of this.#uploaded.values())
-      if (!(await hasAllParts(this.#archive, uploaded.snapshot))) uploaded.context = 'lost'
+    for (const { uploaded } of this.#views.values())
+      if (uploaded && (await findMissingPart(this.#config.archive, uploaded.ref))) uploaded.status = 'lost'
   }
+}
+
+function isDue({ newest, uploaded }: TrackedView): boolean {
+  if (newest === undefined) return false
+  if (uploaded === undefined || uploaded.status === 'lost' || uploaded.source.context !== newest.context) return true
+  return !isCurrent(uploaded.ref, newest.moment.log.firstIndex, newest.moment.base)
 }
 
 /** Whether the snapshot needs no entry and no upload that the log's own state does not need. */
@@ -167,8 +272,9 @@ function isCurrent({ position, sequence }: SnapshotRef, firstIndex: number, base
   return position.index >= firstIndex - 1 && sequence >= base
 }
 
-/** Reads no state, and so verifies no checksum. snapshot-file.ts has the layout. */
-async function peekMetadata(fs: FileSystem, path: string): Promise<SnapshotMetadata> {
-  const head = await readFile(fs, path, 16 << 10)
-  return JSON.parse(head.toString('utf8', 20, 20 + head.readUInt32LE(16)))
+/** Whether the view was built from the whole log after its last erasure, and so has counted no erased entry. */
+function isNewOnErasedLog(view: TrackedView, point: RestorePoint, previous: RestorePoint | undefined): boolean {
+  const hadHold = previous?.consumers.some(([name]) => name === viewHoldName(view.name))
+  const isWhole = point.firstIndex <= originIndex(point.epochs)
+  return !hadHold && isWhole && point.erasures !== 0 && point.erasures === view.erasuresAtCreation
 }

@@ -1,102 +1,124 @@
 /*
- * The snapshots of views, from `<log>/snapshots/<view>/`.
+ * The archived snapshots of views, from `<log>/snapshots/<view>/`.
  *
  * A restore point names one snapshot per view. Its parts are stored before that point, outside the sequence of objects, and
- * count only through it. So a crash or a fenced shipper leaves only parts that nothing names.
+ * count only through it. So a crash or a fenced shipper leaves only parts that nothing names, which pruning deletes.
  *
- * Invariant: a complete point needs no snapshot from below its `base`. So pruning and refreshes treat them like segments.
+ * Invariant: the `base` of a point covers the entries after each of its snapshots, even if the log has deleted them.
  */
-import { createHash } from 'node:crypto'
+import { createHash, randomBytes } from 'node:crypto'
 import type { Epoch } from '../../codec/record/format.js'
 import type { Position } from '../../core/backend.js'
-import { lossAt, originIndex } from '../../core/position.js'
-import { type Archive, pad } from './archive.js'
-import { CorruptObject, decodeHeader, type RestorePoint, type SnapshotRef } from './object.js'
-import { type Plan, planFullHistory, survivingIndex, truncatePlan } from './plan.js'
+import { reasonOf, WalError } from '../../core/errors.js'
+import { lossAt } from '../../core/position.js'
+import { viewOfHold } from '../../core/view-name.js'
+import { minimum } from '../../util/arrays.js'
+import { type Archive, type ObjectRef, pad } from './archive.js'
+import { CorruptObject, decodeHeader, type ObjectInfo, type RestorePoint, type SnapshotRef } from './object.js'
+import { survivingIndex } from './plan.js'
 import { StoreError } from './store.js'
+import type { ArchiveFinding } from './types.js'
 
-/** Both in a log's directory and in an archive. */
 export const SNAPSHOTS_PREFIX = 'snapshots/'
+export const RECOVERY_GUIDE = 'walrus-wal/docs/reference/archive.md#a-lost-view'
 
-export function partName({ sequence, id }: Pick<SnapshotRef, 'sequence' | 'id'>, part: number): string {
+/** Why the archive cannot give a view its exact state. */
+export interface ViewLoss extends Pick<ArchiveFinding, 'kind' | 'object'> {
+  reason: string
+}
+
+/** The sorted names of the views that a state lists or has a hold for. */
+export function viewsOf({ snapshots = [], consumers }: RestorePoint): string[] {
+  const held = consumers.flatMap(([name]) => viewOfHold(name) ?? [])
+  return [...new Set([...snapshots.map(([name]) => name), ...held])].sort()
+}
+
+function partName({ sequence, id }: Pick<SnapshotRef, 'sequence' | 'id'>, part: number): string {
   return `${SNAPSHOTS_PREFIX}${pad(sequence)}-${id}-${part}`
 }
 
-export async function partsBelow(archive: Archive, sequence: number) {
-  const listed = sequence > 1 ? await archive.client.list(SNAPSHOTS_PREFIX) : []
-  return listed.filter(({ name }) => Number(/^snapshots\/(\d{16})-[0-9a-f]{16}-\d+$/.exec(name)?.[1]) < sequence)
+/** `first` and `last` are the `sequence` of the part's snapshot. */
+export async function listParts(archive: Archive): Promise<ObjectRef[]> {
+  return (await archive.client.list(SNAPSHOTS_PREFIX)).flatMap(({ name, bytes }) => {
+    const match = /^snapshots\/(\d{16})-[0-9a-f]{16}-\d+$/.exec(name)
+    return match === null ? [] : { name, bytes, first: Number(match[1]), last: Number(match[1]) }
+  })
 }
 
-/** `epochs` are only the newest ones. Of an older epoch, they show only whether it was truncated. */
+/**
+ * The lowest `sequence` of a snapshot that this point or any later one can name. The snapshots of one view only get
+ * newer. A view's first upload holds `base` back, and that of a view which the point does not list has yet to begin.
+ */
+export function oldestSnapshotFrom({ snapshots = [], base, sequence }: RestorePoint): number {
+  return minimum([sequence, ...snapshots.map(([, snapshot]) => snapshot?.sequence ?? base)])
+}
+
+/** Unlike fitOf(), needs only the newest epochs, which is all that a point has. They show if an older one was truncated. */
 export function isInHistory(position: Position, epochs: readonly Epoch[]): boolean {
   const { index, epochCounter: counter } = position
   return counter < epochs[0]!.counter ? index <= survivingIndex({ counter }, epochs) : !lossAt(position, epochs)
 }
 
-export async function hasAllParts(archive: Archive, snapshot: SnapshotRef): Promise<boolean> {
-  for (const part of snapshot.parts.keys())
-    if ((await archive.client.getPrefix(partName(snapshot, part), 1)) === undefined) return false
-  return true
+/** Stores the content of a snapshot file. `info` is the header of the archive's next object. */
+export async function writeParts(
+  { client, codec }: Archive,
+  content: Buffer,
+  { info, partBytes, onPart }: { info: ObjectInfo; partBytes: number; onPart: (storedBytes: number) => void },
+): Promise<Pick<SnapshotRef, 'sequence' | 'id' | 'parts' | 'sha256'>> {
+  const name = { sequence: info.last, id: randomBytes(8).toString('hex') }
+  const hash = createHash('sha256')
+  const parts: number[] = []
+  for (let start = 0; start < content.length; start += partBytes) {
+    const part = content.subarray(start, start + partBytes)
+    const stored = await codec.encode(info, { extents: [], points: [] }, part)
+    await client.put(partName(name, parts.length), stored)
+    onPart(stored.length)
+    hash.update(part)
+    parts.push(part.length)
+  }
+  return { ...name, parts, sha256: hash.digest('hex') }
 }
 
-/** Resolves to undefined if a part is missing, corrupt or refused. */
-export async function readParts(archive: Archive, snapshot: SnapshotRef): Promise<Buffer[] | undefined> {
+/** Downloads and verifies the content of a snapshot file. */
+export async function readParts(archive: Archive, snapshot: SnapshotRef): Promise<Buffer[] | ViewLoss> {
   const hash = createHash('sha256')
   const parts: Buffer[] = []
-  try {
-    for (const [part, size] of snapshot.parts.entries()) {
-      const stored = await archive.client.get(partName(snapshot, part), size)
-      if (stored === undefined) return undefined
+  for (const [part, size] of snapshot.parts.entries()) {
+    const object = partName(snapshot, part)
+    try {
+      const stored = await archive.client.get(object, size)
+      if (stored === undefined) return missingPart(object)
       parts.push(await archive.codec.decodePayload(stored, decodeHeader(stored)))
       hash.update(parts[part]!)
+    } catch (error) {
+      return unreadablePart(object, error)
     }
-  } catch (error) {
-    if (!(error instanceof CorruptObject || (error instanceof StoreError && error.kind === 'refused'))) throw error
   }
-  return hash.digest('hex') === snapshot.sha256 ? parts : undefined
+  if (hash.digest('hex') === snapshot.sha256) return parts
+  return unreadablePart(partName(snapshot, 0), new CorruptObject('snapshot checksum mismatch'))
 }
 
-/**
- * Finds the snapshot that each view continues from, if there is one. A state between two points can precede the snapshot of
- * the later one. It then gets an older snapshot, and the returned plan begins early enough for that.
- */
-export async function planSnapshots(archive: Archive, selected: Plan) {
-  let plan = selected
-  const snapshots = new Map<string, SnapshotRef | undefined>()
-  for (const [view] of plan.point.snapshots ?? []) {
-    const snapshot = await findSnapshot(archive, plan, view)
-    const next = (snapshot?.position.index ?? Infinity) + 1
-    if (next < plan.firstIndex) plan = (await beginAt(archive, plan, next)) ?? plan
-    snapshots.set(view, next < plan.firstIndex ? undefined : snapshot)
-  }
-  return { plan, snapshots }
-}
-
-/** Whether the plan has every entry that the view has counted after `snapshot`, or since the log began. */
-export function canReplay({ point, segments, firstIndex }: Plan, snapshot: SnapshotRef | undefined): boolean {
-  if (snapshot === undefined && firstIndex > originIndex(point.epochs)) return false
-  if (snapshot !== undefined && snapshot.erasures === point.erasures) return true
-  const later = segments
-    .flatMap(({ extents }) => extents)
-    .filter(({ end }) => end.lastIndex > (snapshot?.position.index ?? 0))
-  return later.every(({ stubsBefore }) => stubsBefore === undefined)
-}
-
-async function findSnapshot(archive: Archive, plan: Plan, view: string): Promise<SnapshotRef | undefined> {
-  for (let point: RestorePoint | undefined = plan.point; point !== undefined; ) {
-    const snapshot: SnapshotRef | null | undefined = new Map(point.snapshots).get(view)
-    if (!snapshot) break
-    if (snapshot.position.index <= plan.lastIndex && isInHistory(snapshot.position, plan.point.epochs)) return snapshot
-    point = await archive.findPoint(Math.min(snapshot.sequence, point.sequence - 1), 'backward')
+/** Checks only that the store serves each part. */
+export async function findMissingPart(archive: Archive, snapshot: SnapshotRef): Promise<ViewLoss | undefined> {
+  for (const part of snapshot.parts.keys()) {
+    const object = partName(snapshot, part)
+    try {
+      if ((await archive.client.getPrefix(object, 1)) === undefined) return missingPart(object)
+    } catch (error) {
+      return unreadablePart(object, error)
+    }
   }
   return undefined
 }
 
-/** Resolves to undefined unless the archive has every entry from `firstIndex` on. */
-async function beginAt(archive: Archive, { point, lastIndex }: Plan, firstIndex: number): Promise<Plan | undefined> {
-  const full = await planFullHistory(archive, point, lastIndex)
-  const segments = full.segments.filter(planned => planned.lastIndex >= firstIndex)
-  const missing = full.missing.filter(range => range.lastIndex >= segments[0]!.segment.lowestIndex)
-  const plan = truncatePlan({ ...full, firstIndex, segments, missing }, lastIndex)
-  return full.firstIndex <= firstIndex && plan.missing.length === 0 ? plan : undefined
+function missingPart(object: string): ViewLoss {
+  return { kind: 'missing', object, reason: `${object} is missing` }
+}
+
+/** A view must never prevent the restore of entries, so this throws only errors that are not about the object. */
+function unreadablePart(object: string, error: unknown): ViewLoss {
+  const isUndecryptable = error instanceof WalError && error.code === 'WAL_MISMATCH'
+  if (!(error instanceof CorruptObject || error instanceof StoreError || isUndecryptable)) throw error
+  const kind = error instanceof StoreError ? 'missing' : 'corrupt'
+  return { kind, object, reason: `${object} cannot be read (${reasonOf(error)})` }
 }

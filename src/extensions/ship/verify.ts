@@ -7,6 +7,7 @@ import {
   archiveRules,
   hasEntries,
   type LocatedExtent,
+  mergeRanges,
   type ObjectRef,
   objectsOf,
   storeRule,
@@ -14,14 +15,16 @@ import {
 import { uploadedAfter } from './backlog.js'
 import { checkSegment } from './intact.js'
 import { type Loss, lossesInPlan, type PlannedSegment, planRestore, unrepairedLosses } from './plan.js'
-import { canReplay, hasAllParts, partName, planSnapshots, readParts, SNAPSHOTS_PREFIX } from './snapshots.js'
+import { findMissingPart, listParts, readParts } from './snapshots.js'
 import type { ArchiveStore } from './store.js'
 import { prefetch, wrapStoreError } from './store-client.js'
 import type { ArchiveFinding, ArchiveReport, VerifyArchiveOptions } from './types.js'
+import { describeLoss, planViews } from './view-plan.js'
 
 /**
  * Checks that the retained objects are present and intact and that the newest state is complete. With `full`, it passes
- * only if a restore of that state would give an intact log. Changes nothing and is safe to run beside a shipper.
+ * only if a restore of that state would give an intact log and no `lostViews`. Changes nothing and is safe to run beside
+ * a shipper.
  *
  * @throws `WAL_NOT_FOUND` if nothing was shipped, `WAL_CORRUPT` if no restore point is readable, `WAL_MISMATCH` for a
  * wrong key, `WAL_IO`
@@ -59,9 +62,17 @@ export async function verifyArchive(store: ArchiveStore, options: VerifyArchiveO
       const payloads = read(archive.range(0, lastSequence).filter(({ name }) => !checked.has(name)))
       while (!(await payloads.next()).done);
     })
-    defects.push(...(await archive.withRetry(() => checkViews(archive, lastSequence, options))))
+    const lostViews = await archive.withRetry(() => findLostViews(archive, lastSequence, options))
+    defects.push(...lostViews.values())
     const summary = await archive.withRetry(() => summarize(archive, lastSequence, defects))
-    return { ...summary, objects, bytes, segments: segments.size }
+    const parts = await listParts(archive)
+    return {
+      ...summary,
+      lostViews: [...lostViews.keys()],
+      objects: objects + parts.length,
+      bytes: parts.reduce((sum, part) => sum + part.bytes, bytes),
+      segments: segments.size,
+    }
   } catch (error) {
     throw wrapStoreError(store, error)
   }
@@ -97,14 +108,16 @@ async function checkNewestState(archive: Archive, lastSequence: number, read: Re
   })
 }
 
-async function checkViews(archive: Archive, lastSequence: number, { full }: VerifyArchiveOptions) {
-  const plan = await planRestore(archive, await archive.newestPoint(lastSequence))
-  const { snapshots } = await planSnapshots(archive, plan)
-  const findings: ArchiveFinding[] = []
-  for (const [view, snapshot] of snapshots) {
-    if (snapshot ? await (full ? readParts : hasAllParts)(archive, snapshot) : canReplay(plan, undefined)) continue
-    const message = `The archive ${archive.name} has no intact snapshot of the view '${view}' that fits its newest state. Restart the program that runs the view, and verify again after its next entry.`
-    findings.push({ kind: 'missing', object: snapshot ? partName(snapshot, 0) : SNAPSHOTS_PREFIX, message })
+/** Returns a finding for each view that a restore of the newest state would report, by name. */
+async function findLostViews(archive: Archive, lastSequence: number, { full }: VerifyArchiveOptions) {
+  const point = await archive.newestPoint(lastSequence)
+  const { views } = await planViews(archive, await planRestore(archive, point), point.consumers)
+  const findings = new Map<string, ArchiveFinding>()
+  for (const view of views) {
+    const read = view.snapshot && (await (full ? readParts : findMissingPart)(archive, view.snapshot))
+    const loss = read === undefined || Array.isArray(read) ? view.loss : read
+    if (loss === undefined) continue
+    findings.set(view.name, { kind: loss.kind, object: loss.object, message: describeLoss(view.name, loss) })
   }
   return findings
 }
@@ -145,7 +158,7 @@ async function summarize(
   archive: Archive,
   lastSequence: number,
   defects: ArchiveFinding[],
-): Promise<Omit<ArchiveReport, keyof Totals>> {
+): Promise<Omit<ArchiveReport, keyof Totals | 'lostViews'>> {
   const point = await archive.newestPoint(lastSequence)
   const expired = archive.objects[0]!.first > archive.firstSequence
 
@@ -169,9 +182,14 @@ async function summarize(
     )
     .concat(defects)
 
+  // Points go on listing a gap after pruning has passed it.
+  const windowStart = archive.markers.at(-1)?.firstIndex ?? 0
+  const gaps = mergeRanges((point.gaps ?? []).filter(({ lastIndex }) => lastIndex >= windowStart))
+
   return {
     ok: findings.length === 0,
     findings,
+    gaps,
     logId: archive.logId,
     generation: point.generation,
     firstIndex: point.firstIndex,

@@ -1,44 +1,9 @@
-import { dirname } from 'node:path'
 import { describe, expect, it, vi } from 'vitest'
-import { type RestoreOptions, type ShipOptions, verifyArchive } from '../../../src/extensions/ship/index.js'
+import { pruneArchive, StoreError, verifyArchive } from '../../../src/extensions/ship/index.js'
 import { decodeHeader, ObjectCodec } from '../../../src/extensions/ship/object.js'
-import { health, snapshotStore, type Wal } from '../../../src/index.js'
-import { DAY_MS, fill, shipEach, shippedLog } from './fixture.js'
-
-/** A shipped log with the entries 6 to 10, and a view that was saved at 10. */
-async function logWithView(options: ShipOptions = {}, state = 'first') {
-  const log = await shippedLog({}, { retentionGraceMs: 0, ...options })
-  const { fixture, wal, store, shipper } = log
-  // One upload starts that of a snapshot, and a later one names it.
-  const flush = shipper.flush.bind(shipper)
-  shipper.flush = async () => {
-    await flush()
-    await new Promise(resolve => setTimeout(resolve, 15))
-    await flush()
-  }
-  const snapshotsOf = ({ directory }: Wal<string>, revision?: number) =>
-    snapshotStore<string>(`${directory}/snapshots/daily`, { fileSystem: fixture.fs, revision })
-  const save = async (text: string, revision?: number) => {
-    await new Promise(resolve => setTimeout(resolve, 2)) // The file's name has the real time.
-    const saved = await snapshotsOf(wal, revision).save(wal, wal.lastIndex, text)
-    await snapshotsOf(wal, revision).prune(wal, { keep: 1 })
-    await wal.consumer('walrus.view.daily').seek({ position: saved.position })
-    return saved
-  }
-  const restoredState = async (restore?: RestoreOptions, revision?: number) => {
-    const restored = await fixture.restored(restore)
-    return (await snapshotsOf(restored, revision).load(restored))?.state
-  }
-  const trim = async (index: number) => {
-    await wal.truncateBefore(index)
-    await shipper.flush()
-  }
-  await fill(wal, 10)
-  const { path } = await save(state)
-  await trim(6)
-  const parts = () => [...store.objects.keys()].filter(name => name.startsWith('snapshots/'))
-  return { ...log, path, save, trim, restoredState, parts }
-}
+import { health } from '../../../src/index.js'
+import { DAY_MS, fill, shipEach } from './fixture.js'
+import { HOLD, logForViews, logWithView, REFRESH } from './view-fixture.js'
 
 describe("a view's snapshot", () => {
   it('is uploaded only when the archived one stops fitting, and a restore moves the hold back to it', async () => {
@@ -54,7 +19,7 @@ describe("a view's snapshot", () => {
   })
 
   it('is uploaded even if it was saved just after the shipper has looked at the log', async () => {
-    const { fixture, wal, shipper, save, restoredState } = await logWithView()
+    const { fixture, wal, settle, save, restoredState } = await logWithView()
     const list = fixture.fs.list.bind(fixture.fs)
     const spy = vi.spyOn(fixture.fs, 'list').mockImplementation(async path => {
       if (!path.endsWith('/snapshots')) return list(path)
@@ -63,14 +28,14 @@ describe("a view's snapshot", () => {
       await save('ahead', 2)
       return list(path)
     })
-    await fixture.drive(shipper.flush())
+    await fixture.drive(settle())
     expect(await restoredState({}, 2)).toBe('ahead')
   })
 
   it('is uploaded again for a new revision', async () => {
-    const { shipper, save, restoredState } = await logWithView()
+    const { settle, save, restoredState } = await logWithView()
     await save('converted', 2)
-    await shipper.flush()
+    await settle()
     expect(await restoredState({}, 2)).toBe('converted')
   })
 
@@ -83,25 +48,25 @@ describe("a view's snapshot", () => {
   })
 
   it('is replaced once truncateAfter() has removed its entries', async () => {
-    const { fixture, wal, shipper, save, restoredState } = await logWithView()
+    const { fixture, wal, settle, save, restoredState } = await logWithView()
     const at = await fixture.timestamp()
     await wal.truncateAfter(8)
     await fill(wal, 4)
     await save('replaced')
-    await shipper.flush()
+    await settle()
     expect([await restoredState({ at }), await restoredState()]).toEqual(['first', 'replaced'])
   })
 
   it('is replaced at an erasure, and leaves the archive by the deadline', async () => {
     const retention = { refreshMs: DAY_MS / 4, maxAgeMs: DAY_MS / 3 }
-    const { fixture, wal, shipper, store, save, restoredState } = await logWithView({ retention }, 'SECRET')
+    const { fixture, wal, shipper, settle, store, save, restoredState } = await logWithView({ retention }, 'SECRET')
     const hasSecret = () => [...store.objects.values()].some(bytes => bytes.includes('SECRET'))
     await wal.append('order', { key: 'ada' })
     const upTo = await wal.deleteKey('ada', 'erased')
     await save('one order')
-    await shipper.flush()
+    await settle()
     await wal.compact({ upTo })
-    await shipper.flush()
+    await settle()
     expect([await restoredState(), hasSecret()]).toEqual(['one order', true])
     for (let hours = 0; hours < 40; hours += 0.25) {
       if (hours === 6 + 1.25 * 8 + 1) expect(hasSecret()).toBe(false)
@@ -112,7 +77,7 @@ describe("a view's snapshot", () => {
   })
 
   it.each(['checksum', 'garbage', 'not a file'])('does not stop the shipper if it is unusable (%s)', async kind => {
-    const { fixture, wal, shipper, store, save, trim, restoredState } = await logWithView()
+    const { fixture, wal, shipper, settle, store, save, trim, restoredState } = await logWithView()
     await fill(wal, 10)
     const { path } = await save('second')
     const bytes = fixture.fs.contents(path)
@@ -124,40 +89,27 @@ describe("a view's snapshot", () => {
     expect(JSON.stringify(health(wal))).toContain("the view 'daily'")
     expect([await restoredState(), (await verifyArchive(store)).ok]).toEqual(['first', true])
     await save('third')
-    await shipper.flush()
+    await settle()
     expect([await restoredState(), health(wal).ok]).toEqual(['third', true])
   })
 
-  it.each(['abandoned', 'deleted'])('stays for as long as it fits if it is %s', async kind => {
-    const { fixture, wal, store, path, trim, restoredState } = await logWithView()
-    if (kind === 'deleted') fixture.fs.remove(path)
-    await fixture.fs.rename(dirname(path), '/retired')
-    await wal.deleteConsumer('walrus.view.daily')
-    await fixture.fs.rename('/retired', dirname(path))
-    await fill(wal, 10)
-    await trim(11)
-    expect(await restoredState()).toBe('first')
-    await trim(12)
-    expect(await fixture.restore()).toMatchObject({ firstIndex: 12, lostViews: [] })
-    expect([health(wal).ok, (await verifyArchive(store)).ok]).toEqual([true, true])
-  })
-
   it('is reported if the store has lost it, and uploaded again after the audit', async () => {
-    const { fixture, wal, shipper, store, restoredState, parts } = await logWithView()
+    const { fixture, wal, shipper, settle, store, restoredState, parts } = await logWithView()
     store.objects.delete(parts()[0]!)
     expect((await verifyArchive(store)).ok).toBe(false)
     expect(await fixture.restore()).toMatchObject({ lastIndex: 10, lostViews: ['daily'] })
     fixture.clock.advance(DAY_MS)
     for (let i = 0; i < 3; i++) await shipEach(wal, shipper, 1)
+    await settle()
     expect(await restoredState()).toBe('first')
   })
 
   it('is refused if an encrypted part was swapped for another', async () => {
     const encryptionKey = () => Buffer.alloc(32)
     const options = { encryption: { keyId: 'k', key: encryptionKey } }
-    const { fixture, shipper, store, save, parts } = await logWithView(options)
+    const { fixture, settle, store, save, parts } = await logWithView(options)
     await save('other', 2)
-    await shipper.flush()
+    await settle()
     store.objects.set(parts()[1]!, store.objects.get(parts()[0]!)!)
     expect((await verifyArchive(store, { encryptionKey, full: true })).ok).toBe(false)
     expect((await fixture.restore({ encryptionKey })).lostViews).toEqual(['daily'])
@@ -180,5 +132,225 @@ describe("a view's snapshot", () => {
     metadata.points[0]!.snapshots![0]![0] = view
     store.objects.set(name, await codec.encode(header, metadata, await codec.decodePayload(bytes, header)))
     await expect(fixture.restore()).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
+  })
+})
+
+describe('the upload of a snapshot', () => {
+  it('delays no entry, and the archive keeps the previous snapshot and its entries meanwhile', async () => {
+    const { fixture, wal, shipper, store, save, stallUploads, restoredState } = await logWithView()
+    stallUploads()
+    await fill(wal, 10)
+    await wal.rotate()
+    await shipper.flush()
+    await save('second')
+    await wal.truncateBefore(21)
+    await shipEach(wal, shipper, 3)
+    await pruneArchive(store, { maxAgeMs: 1 })
+    expect(await fixture.restore()).toMatchObject({ firstIndex: 11, lastIndex: 23, lostViews: [] })
+    expect(await restoredState()).toBe('first')
+  })
+
+  it('takes effect when it ends, without waiting for the interval', async () => {
+    const { shipper, save, stallUploads, restoredState, logger } = await logWithView()
+    const resume = stallUploads()
+    await save('converted', 2)
+    await shipper.flush()
+    const logged = new Promise(resolve => logger.info.mockImplementation((...line) => resolve(line)))
+    resume()
+    expect(await logged).toMatchObject([{ view: 'daily', index: 10 }, 'snapshot archived'])
+    expect(await restoredState({}, 2)).toBe('converted')
+  })
+
+  it("keeps its entries from being pruned if it is the view's first", async () => {
+    const { fixture, wal, shipper, store, save, stallUploads, logger, restoredState } = await logForViews()
+    const resume = stallUploads()
+    await fill(wal, 10)
+    await save('first')
+    await shipEach(wal, shipper, 1)
+    await wal.rotate()
+    await shipEach(wal, shipper, 1)
+    await save('second')
+    await wal.truncateBefore(12)
+    await shipper.flush()
+    await pruneArchive(store, { maxAgeMs: 1 })
+
+    const logged = new Promise(resolve => logger.info.mockImplementation(resolve))
+    stallUploads()
+    resume()
+    await logged
+    expect([(await fixture.restore()).lostViews, await restoredState()]).toEqual([[], 'first'])
+  })
+
+  it('fails health() but stops no entry if the store refuses it', async () => {
+    const { fixture, wal, shipper, store, save } = await logWithView()
+    store.before = ({ kind, name }) => {
+      if (kind === 'put' && name.startsWith('snapshots/')) throw new StoreError('misconfigured', 'HTTP 413')
+    }
+    await save('large', 2)
+    await shipEach(wal, shipper, 1)
+    await fixture.advanceUntil(() => !health(wal).ok)
+    await shipEach(wal, shipper, 1)
+    expect([shipper.shippedIndex, JSON.stringify(health(wal))]).toEqual([12, expect.stringContaining('HTTP 413')])
+  })
+
+  it.each([true, false])('makes close() warn only if it is abandoned (%s)', async isAbandoned => {
+    const { fixture, shipper, save, stallUploads, logger } = await logWithView()
+    if (isAbandoned) stallUploads()
+    await save('converted', 2)
+    await (isAbandoned ? fixture.drive(shipper.close({ timeoutMs: 9000 })) : shipper.close())
+    const warning = [{ views: ['daily'] }, 'shipper closed before all views were archived']
+    expect(logger.warn.mock.calls).toMatchObject(isAbandoned ? [warning] : [])
+  })
+
+  it('does not take an older file while the newest cannot be read', async () => {
+    const { fixture, wal, snapshotsOf, settle, restoredState } = await logForViews()
+    await snapshotsOf(wal).save(wal, await wal.append('a'), 'wrong')
+    const { path } = await snapshotsOf(wal).save(wal, await wal.append('b'), 'corrected')
+    const open = fixture.fs.open.bind(fixture.fs)
+    const spy = vi
+      .spyOn(fixture.fs, 'open')
+      .mockImplementation((...args) => (args[0] === path ? Promise.reject(new Error('EMFILE')) : open(...args)))
+    await settle()
+    spy.mockRestore()
+    await settle()
+    expect(await restoredState()).toBe('corrected')
+  })
+
+  it('counts in the statistics', async () => {
+    const { fixture, shipper, store } = await logWithView({ objectMaxBytes: 64 << 10 }, 'x'.repeat(100_000))
+    const objects = store.objects.size
+    const bytes = Buffer.concat([...store.objects.values()]).length
+    const claim = store.objects.get(store.names[0]!)!
+    expect(await verifyArchive(store)).toMatchObject({ objects, bytes })
+    expect(shipper.stats()).toMatchObject({ objects: objects - 1, bytes: bytes - claim.length })
+    expect((await fixture.restore()).bytes).toBeGreaterThan(100_000)
+  })
+})
+
+describe('pruning', () => {
+  it('deletes replaced snapshots although the log keeps its first segment', async () => {
+    const { store, save, settle, parts, restoredState } = await logWithView()
+    for (const revision of [1, 2, 3]) await save('converted', revision).then(settle)
+    expect(await pruneArchive(store, { maxAgeMs: 1 })).toMatchObject({ objects: 3 })
+    expect([parts().length, await restoredState({}, 3)]).toEqual([1, 'converted'])
+  })
+
+  it('deletes the snapshot of a retired view, which only earlier states have', async () => {
+    const { fixture, store, retire, settle, parts, restoredState } = await logWithView()
+    const at = await fixture.timestamp()
+    await retire()
+    await settle()
+    expect([await restoredState({ at }), await restoredState()]).toEqual(['first', undefined])
+    await pruneArchive(store, { maxAgeMs: 1 })
+    expect([parts(), (await verifyArchive(store)).ok]).toEqual([[], true])
+  })
+
+  it('keeps the snapshot and the entries of a view that has lost its folder but not its hold', async () => {
+    const { fixture, wal, store, save, settle, restoredState } = await logWithView()
+    await fill(wal, 10)
+    await wal.rotate()
+    await settle()
+    await save('second')
+    await wal.truncateBefore(21)
+    await fixture.fs.rename(`${wal.directory}/snapshots`, '/lost')
+    await settle()
+    await pruneArchive(store, { maxAgeMs: 1 })
+    expect(await restoredState()).toBe('first')
+    expect(JSON.stringify(health(wal))).toContain('its snapshots are missing')
+  })
+
+  it('does not wait for a view that the log has left behind', async () => {
+    const { wal, store, settle, parts } = await logWithView()
+    await wal.reset(100)
+    await fill(wal, 1)
+    await settle()
+    await pruneArchive(store, { maxAgeMs: 1 })
+    expect([parts(), (await verifyArchive(store)).lostViews]).toEqual([[], ['daily']])
+  })
+})
+
+describe('a lost view', () => {
+  it.each(['corrupt', 'refused', 'misconfigured'] as const)('stays reported after a restore (%s)', async kind => {
+    const { fixture, store, corruptParts } = await logWithView()
+    if (kind === 'corrupt') corruptParts()
+    else
+      store.before = call => {
+        if (call.kind === 'get' && call.name.startsWith('snapshots/')) throw new StoreError(kind, 'in cold storage')
+      }
+    expect(await verifyArchive(store, { full: true })).toMatchObject({ ok: false, lostViews: ['daily'] })
+    const { directory, ...report } = await fixture.restore({}, store)
+    expect(report).toMatchObject({ lastIndex: 10, lostViews: ['daily'] })
+
+    const restored = await fixture.open({ directory })
+    expect(restored.consumers()).toMatchObject([{ name: HOLD, checkpointIndex: 5 }])
+    expect((await restored.backup('/backup')).lostViews).toEqual(['daily'])
+  })
+
+  it('is reported by verifyArchive() if the archive has only its hold', async () => {
+    const { fixture, wal, save, trim, lostViews } = await logForViews()
+    await fill(wal, 10)
+    fixture.fs.remove((await save('never shipped')).path)
+    await trim(6)
+    expect(await lostViews()).toEqual(['daily'])
+  })
+
+  it('is reported if its snapshot is corrupt and the log is compacted', async () => {
+    const { save, erase, settle, corruptParts, lostViews } = await logForViews(REFRESH)
+    await erase(() => save('one order'))
+    await settle()
+    expect(await lostViews()).toEqual([])
+    corruptParts()
+    expect(await lostViews()).toEqual(['daily'])
+  })
+
+  it('is reported from an erasure after its snapshot until its next upload', async () => {
+    const { fixture, save, erase, settle, lostViews, restoredState } = await logWithView(REFRESH)
+    await erase()
+    await settle()
+    expect(await lostViews()).toEqual(['daily'])
+    expect((await fixture.restored()).consumers()).toMatchObject([{ name: HOLD, checkpointIndex: 11 }])
+    await save('one order')
+    await settle()
+    expect([await lostViews(), await restoredState()]).toEqual([[], 'one order'])
+  })
+
+  it('is reported during its first upload only if it may have counted an erased entry', async () => {
+    const { shipper, save, erase, stallUploads, lostViews } = await logForViews(REFRESH)
+    await erase()
+    await shipper.flush()
+    stallUploads()
+    await save('no order')
+    await shipper.flush()
+    expect(await lostViews()).toEqual([])
+    await erase(() => save('one order'))
+    await shipper.flush()
+    expect(await lostViews()).toEqual(['daily'])
+  })
+
+  it('is reported if a salvage skips entries after its snapshot', async () => {
+    const { fixture, wal, shipper, store } = await logWithView()
+    await shipEach(wal, shipper, 3)
+    store.objects.delete(store.names.at(-2)!)
+    expect(await fixture.restore({ salvage: true })).toMatchObject({ lastIndex: 13, lostViews: ['daily'] })
+  })
+
+  it('does not make a restore from before its first snapshot take all history', async () => {
+    const { fixture } = await logWithView()
+    expect(await fixture.restore({ index: 8 })).toMatchObject({ firstIndex: 6, lostViews: ['daily'] })
+  })
+
+  it('gets no older snapshot that a promotion has downloaded before its fence', async () => {
+    const { fixture, save, settle, corruptParts, snapshotsOf } = await logWithView()
+    const store = fixture.connect()
+    store.before = async ({ kind }) => {
+      if (kind !== 'put') return
+      store.before = undefined
+      await save('converted', 2)
+      await settle()
+      corruptParts()
+    }
+    const { directory, lostViews } = await fixture.restore({ promote: true }, store)
+    const restored = await fixture.open({ directory })
+    expect([lostViews, await snapshotsOf(restored).load(restored)]).toEqual([['daily'], undefined])
   })
 })
