@@ -118,9 +118,9 @@ describe('the key-value store', () => {
       await changes.write(store, 0.7)
       if (round === 5) await store.close()
       // Between its prune and its save, the store has only one snapshot.
-      await until(() => filesOn(disk, 'snapshots', '.snapshot').length === 2)
+      await until(() => filesOn(disk, 'log/snapshots/state', '.snapshot').length === 2)
       const [image, later] = [disk.killImage({ seed: 1 }), changes.fork()]
-      damages[round % 3]!(image, filesOn(image, 'snapshots', '.snapshot').at(-1)!)
+      damages[round % 3]!(image, filesOn(image, 'log/snapshots/state', '.snapshot').at(-1)!)
       const again = await open(image)
       later.check(again.store)
       await later.write(again.store, round % 2 ? 3 : 0.1)
@@ -128,7 +128,7 @@ describe('the key-value store', () => {
       await later.checkReopened(image)
     }
 
-    for (const path of filesOn(disk, 'snapshots', '.snapshot')) flip(disk, path)
+    for (const path of filesOn(disk, 'log/snapshots/state', '.snapshot')) flip(disk, path)
     await walError(open(disk), 'WAL_TRUNCATED')
     expect(disk.openFiles).toBe(0)
   })

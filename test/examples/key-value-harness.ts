@@ -17,7 +17,7 @@ export const SOURCE = readProjectFile('examples/durable-in-memory-state/key-valu
 export type Store = Awaited<ReturnType<typeof Example.openKeyValueStore<unknown>>>
 
 interface OpenOptions {
-  /** A separate disk for the snapshots. */
+  /** Moves the snapshots out of the log, to a disk that can fail by itself. */
   snapshots?: SimulatedFileSystem
   onError?: (error: unknown) => unknown
   /** An adapted copy of the example. */
@@ -31,7 +31,7 @@ const logger = { debug() {}, info() {}, warn() {}, error() {} }
 export async function open<Result = Store>(disk: SimulatedFileSystem | undefined, options: OpenOptions = {}) {
   const errors: WalError[] = []
   const {
-    snapshots = disk,
+    snapshots,
     source = SOURCE,
     directory = '/kv',
     onError = (error: WalError) => errors.push(error),
@@ -40,7 +40,7 @@ export async function open<Result = Store>(disk: SimulatedFileSystem | undefined
   const openStore = new Function('json', 'openWal', 'snapshotStore', `${body}; return openKeyValueStore`)(
     json,
     (path: string, options: WalOptions) => openWal(path, { ...options, logger, fileSystem: disk }),
-    (path: string) => snapshotStore(path, { fileSystem: snapshots }),
+    (path: string) => snapshotStore(snapshots ? '/snapshots' : path, { fileSystem: snapshots ?? disk }),
   )
   return { store: (await openStore(directory, onError)) as Result, errors }
 }

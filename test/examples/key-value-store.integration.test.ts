@@ -24,7 +24,7 @@ const VICTIM = String.raw`
     const original = fs[name]
     fs[name] = (target, ...rest) => {
       const [path, done] = [paths.get(target) ?? String(target), rest.pop()]
-      if (name === 'readdir' && isOpen && path.endsWith('snapshots')) steps ??= 0
+      if (name === 'readdir' && isOpen && path.endsWith('state')) steps ??= 0
       const isStep = steps >= 0 && name !== 'readdir' && (name === 'unlink' || !/\.wal|\.idx|watermark/.test(path))
       original(target, ...rest, (error, result, ...more) => {
         if (name === 'open') paths.set(result, path)

@@ -1,5 +1,6 @@
 // Ordinary uses of the key-value example, and the order book that its guide makes of it.
 import { describe, expect, it, onTestFinished } from 'vitest'
+import { backupWal } from '../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { Random } from '../../src/extensions/testing/simulation/random.js'
 import { readProjectFile } from '../helpers/project-files.js'
@@ -26,6 +27,23 @@ describe('the key-value store', () => {
       expect(await rejection(store.set(key as never, 1))).toBeInstanceOf(TypeError)
     expect(store.entries()).toEqual([])
     await store.close()
+  })
+
+  it.each(['wal.backup()', 'backupWal()'])('is restored from a copy that %s makes during writes', async call => {
+    const [fileSystem, changes] = [new SimulatedFileSystem(), new Changes()]
+    const { store } = await open(fileSystem)
+    await changes.write(store, 20, () => store.wal.firstIndex > 1)
+    const { acknowledged } = changes
+    const copying = call === 'backupWal()' ? backupWal('/kv/log', '/copy', { fileSystem }) : store.wal.backup('/copy')
+    const [{ firstIndex, warnings }] = await Promise.all([copying, changes.write(store, 2)])
+    await store.close()
+    expect(firstIndex).toBeGreaterThan(1)
+    expect(warnings).toEqual([])
+
+    await fileSystem.createDirectory('/restored')
+    await backupWal('/copy', '/restored/log', { fileSystem })
+    changes.acknowledged = acknowledged
+    await changes.checkReopened(fileSystem, { directory: '/restored' })
   })
 
   it('shares no object with its callers, and refuses a value that JSON would change', async () => {
