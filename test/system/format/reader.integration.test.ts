@@ -7,7 +7,7 @@ import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { LogBackend } from '../../../src/core/backend.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import { copyWal, repairWal } from '../../../src/extensions/admin/index.js'
-import type { WalOptions } from '../../../src/index.js'
+import { json, snapshotStore, type WalOptions } from '../../../src/index.js'
 import { requireTools } from '../../helpers/machine.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 import { fromRoot } from '../../helpers/project.js'
@@ -323,5 +323,20 @@ describe('the Python reference reader', () => {
       await expect(readInPython(corrupted)).rejects.toThrow(/corrupt: /)
       await expect(readWithLibrary(corrupted)).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
     })
+  })
+})
+
+it('reads the snapshots of a view, and skips a damaged one and stray files', async () => {
+  await using wal = await openBytes(join(root, 'log'))
+  await wal.appendBatch([Buffer.from('a'), Buffer.from('b')])
+  const store = snapshotStore(join(root, 'log/snapshots/totals'), { encoding: json(), revision: 'é' })
+  const { position, savedAt } = await store.save(wal, 1, { count: 1 })
+  appendFileSync((await store.save(wal, 2, { count: 2 })).path, 'x')
+  for (const folder of ['snapshots', 'snapshots/totals']) writeFileSync(join(root, 'log', folder, 'Thumbs.db'), 'x')
+
+  const { logId } = internalsOf(wal)!.history
+  const state = btoa('{"count":1}')
+  expect((await readInPython(wal.directory)).at(-1)).toMatchObject({
+    snapshots: [{ view: 'totals', logId, position, savedAt, encoding: 'json', revision: 'é', state }],
   })
 })

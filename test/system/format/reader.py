@@ -25,6 +25,8 @@ NUMBERED, WITH_CHECKSUM, EMPTY_BATCH, DELETED = 1, 2, 3, 4
 ENDS_BATCH, IN_TRANSACTION, HAS_HEADERS, HAS_KEY, HAS_PRODUCER, HAS_FIRST_VERSION = 1, 2, 4, 8, 16, 32
 ERASED = 64
 SEGMENT_NAME = re.compile(r"^(\d{16})-(\d{16})\.wal$")
+VIEW_NAME = re.compile(r"^[A-Za-z0-9_-][A-Za-z0-9._-]{0,127}$")
+SNAPSHOT_NAME = re.compile(r"^\d{16}-\d{14}\.snapshot$")
 
 
 class Corrupt(Exception):
@@ -584,6 +586,28 @@ def read_log(directory):
     return [entry for entry in entries if entry["index"] >= first_index], first_index, consumers, producers
 
 
+def list_folder(folder, pattern):
+    if os.path.islink(folder) or not os.path.isdir(folder):
+        return []
+    return sorted(name for name in os.listdir(folder) if pattern.match(name))
+
+
+def read_snapshots(directory):
+    """Yields the intact snapshots of each view, oldest first, whether or not they fit."""
+    root = os.path.join(directory, "snapshots")
+    for view in list_folder(root, VIEW_NAME):
+        for name in list_folder(os.path.join(root, view), SNAPSHOT_NAME):
+            path = os.path.join(root, view, name)
+            if os.path.islink(path):
+                continue
+            with open(path, "rb") as file:
+                data = file.read()
+            if len(data) < 20 or data[:8] != b"WALRUSSN" or u32(data, 8) != 2 or u32(data, 12) != crc32(data[16:]):
+                continue
+            state_at = 20 + u32(data, 16)
+            yield {"view": view, **json.loads(data[20:state_at]), "state": base64.b64encode(data[state_at:]).decode()}
+
+
 def main():
     try:
         entries, first_index, consumers, producers = read_log(sys.argv[1])
@@ -597,6 +621,9 @@ def main():
     summary = {"firstIndex": first_index, "lastIndex": last_index, "consumers": consumers}
     if producers:
         summary["producers"] = sorted(producers.items())
+    snapshots = list(read_snapshots(sys.argv[1]))
+    if snapshots:
+        summary["snapshots"] = snapshots
     print(json.dumps(summary))
 
 
