@@ -7,6 +7,9 @@ export const CORRUPTION_RUNBOOK = 'walrus-wal/docs/operations/runbook.md#a-segme
 export const ARCHIVE_ADVICE =
   'If the log has an archive, stop the service, run "walrus-wal ship --once", and if that succeeds, "walrus-wal restore --promote" into a new directory.'
 
+/** For a damaged log that a repair or a restore replaces. */
+export const KEEP_ADVICE = 'Keep the damaged directory, whose snapshots can be the only record of a view.'
+
 /** Does not suggest copying a file from a backup, which would overwrite whatever was written to it since. */
 export const REPAIR_ADVICE = `${ARCHIVE_ADVICE} Otherwise, run "walrus-wal repair --dry-run" (repairWal) to see what can be recovered. Keep this directory. See ${CORRUPTION_RUNBOOK}`
 
