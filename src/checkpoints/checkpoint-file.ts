@@ -1,6 +1,8 @@
+import { basename } from 'node:path'
 import { basename, dirname } from 'node:path'
 import type { CheckpointRecord, Position, StoredCheckpoint, StoredFailure } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
+import { viewOfHold } from '../core/view-name.js'
 import { ignoreMissing, isNoSpaceToWrite } from '../file-system/errno.js'
 import { ioError, withIoErrors } from '../file-system/io-error.js'
 import { renameFile } from '../file-system/rename.js'
@@ -50,7 +52,11 @@ function interpret(path: string, content: SlotContent): StoredCheckpoint {
   if (content.kind === 'unsupported') return { kind: 'unusable', error: unsupportedVersionError(path, content.version) }
   const decoded = content.kind === 'ok' ? decode(Buffer.from(content.payload)) : undefined
   if (decoded !== undefined) return { kind: 'ok', ...decoded }
-  const message = `Both copies of the checkpoint in ${path} are corrupt. Call seek() to choose where the consumer resumes, or restore the file.`
+  const advice =
+    viewOfHold(basename(path)) === undefined
+      ? 'Call seek() to choose where the consumer resumes, or restore the file.'
+      : 'Its view writes it again when it starts.'
+  const message = `Both copies of the checkpoint in ${path} are corrupt. ${advice}`
   return { kind: 'unusable', error: new WalError('WAL_CORRUPT', message, { kind: 'corrupt' }) }
 }
 

@@ -89,7 +89,9 @@ class Trial {
     const stored = new Set(this.#entries.map(({ id }) => id))
     expect(this.#acknowledged.filter(id => !stored.has(id))).toEqual([])
     // An entry that is applied twice leaves no trace in a Set, so the snapshot must have exactly one id per entry.
-    const snapshot = await snapshotStore<Map<string, Set<string>>>('/snapshots', { fileSystem: disk }).load(wal)
+    const snapshot = await snapshotStore<Map<string, Set<string>>>('/log/snapshots/words', { fileSystem: disk }).load(
+      wal,
+    )
     if (snapshot) expect([...snapshot.state.values()].reduce((sum, { size }) => sum + size, 0)).toBe(snapshot.index)
 
     const truncateBefore = wal.truncateBefore.bind(wal)

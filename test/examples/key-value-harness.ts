@@ -30,12 +30,7 @@ const logger = { debug() {}, info() {}, warn() {}, error() {} }
 /** Without a `disk`, it uses the real file system. `errors` has what the default `onError` has received. */
 export async function open<Result = Store>(disk: SimulatedFileSystem | undefined, options: OpenOptions = {}) {
   const errors: WalError[] = []
-  const {
-    snapshots,
-    source = SOURCE,
-    directory = '/kv',
-    onError = (error: WalError) => errors.push(error),
-  } = options
+  const { snapshots, source = SOURCE, directory = '/kv', onError = (error: WalError) => errors.push(error) } = options
   const body = transformSync('store.ts', source).code.replace(/^import .*|^export /gm, '')
   const openStore = new Function('json', 'openWal', 'snapshotStore', `${body}; return openKeyValueStore`)(
     json,

@@ -15,7 +15,12 @@ import { tempDirectory } from '../helpers/temp-directory.js'
 const FOLDER = fromRoot('test', 'golden', 'format-0.1-views')
 
 function viewsOf(wal: Wal<number>) {
-  const sum = scanLog(wal, 'sum', { initial: () => 0, evolve: (sum, n) => sum + n, encoding: json<number>(), revision: 1 })
+  const sum = scanLog(wal, 'sum', {
+    initial: () => 0,
+    evolve: (sum, n) => sum + n,
+    encoding: json<number>(),
+    revision: 1,
+  })
   const seen = scanLog(wal, 'seen', { initial: () => new Set<number>(), evolve: (seen, n) => seen.add(n) })
   return Promise.all([firstValueFrom(sum), firstValueFrom(seen)])
 }

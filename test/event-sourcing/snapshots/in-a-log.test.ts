@@ -1,0 +1,73 @@
+import { mkdirSync, readdirSync, renameSync, rmSync, statSync, symlinkSync } from 'node:fs'
+import { describe, expect, it } from 'vitest'
+import { followWal, openWal, snapshotStore } from '../../../src/index.js'
+import { useWorkingDirectory } from '../../cli/in-process.js'
+import { fakeLogger } from '../../helpers/fake-logger.js'
+import { canLinkFiles, HAS_FILE_MODES } from '../../helpers/platform.js'
+import { walError } from '../../helpers/waiting.js'
+
+useWorkingDirectory()
+const FOLDER = 'log/snapshots/state'
+const { logger } = fakeLogger()
+
+describe("a store in a log's snapshots/", () => {
+  it.each(['', 'a/b', '.hidden', 'a b'])('refuses the name %j, which no backup would include', async name => {
+    await using wal = await openWal('log')
+    await walError(snapshotStore(`log/snapshots/${name}`).save(wal, 0, 1), 'WAL_INVALID_OPTION')
+    expect(readdirSync('log')).not.toContain('snapshots')
+  })
+
+  it.runIf(HAS_FILE_MODES).each(['log', 'link'])("gets the log's mode and no other, by the path %s", async log => {
+    await using wal = await openWal('log', { fileMode: 0o640 })
+    symlinkSync('log', 'link')
+    const save = (fileMode?: number) => snapshotStore(`${log}/snapshots/state`, { fileMode }).save(wal, 0, 1)
+    const { path } = await save()
+    expect(['log/snapshots', FOLDER, path].map(path => statSync(path).mode & 0o777)).toEqual([0o750, 0o750, 0o640])
+    await walError(save(0o644), 'WAL_INVALID_OPTION')
+    await save(0o640)
+  })
+
+  it.runIf(canLinkFiles()).each([
+    ['log', FOLDER],
+    ['link', FOLDER],
+    ['log', 'link/snapshots/state'],
+    ['log', 'shortcut'],
+  ])('lets a follower of %s only load from %s', async (log, directory) => {
+    await using wal = await openWal('log')
+    await snapshotStore(FOLDER).save(wal, 0, 'writer')
+    symlinkSync('log', 'link')
+    symlinkSync(FOLDER, 'shortcut')
+
+    await using follower = await followWal(log)
+    const store = snapshotStore(directory)
+    await walError(store.save(follower, 0, 'follower'), 'WAL_INVALID_OPTION')
+    await walError(store.prune(follower), 'WAL_INVALID_OPTION')
+    expect(await store.load(follower)).toMatchObject({ state: 'writer' })
+  })
+
+  it.runIf(canLinkFiles()).each(['log/snapshots', FOLDER])(
+    'explains a link at %s, and does not follow it',
+    async path => {
+      await using wal = await openWal('log', { logger })
+      const store = snapshotStore(FOLDER)
+      await store.save(wal, 0, 1)
+      renameSync(path, 'outside')
+      symlinkSync(`${process.cwd()}/outside`, path)
+
+      const message = expect.stringContaining(`${path} is a symbolic link`)
+      for (const call of [() => store.save(wal, 0, 2), () => store.load(wal), () => store.prune(wal)])
+        await expect(call()).rejects.toMatchObject({ code: 'WAL_IO', message })
+      expect((await wal.backup('copy')).warnings).toEqual([message])
+      expect(readdirSync('copy', { recursive: true }).join()).not.toContain('.snapshot')
+    },
+  )
+
+  it.runIf(HAS_FILE_MODES)("writes nothing into a directory that has replaced its writer's", async () => {
+    const wal = await openWal('log', { logger })
+    rmSync('log', { recursive: true })
+    mkdirSync('log')
+    await expect(snapshotStore(FOLDER).save(wal, 0, 1)).rejects.toThrow()
+    expect(readdirSync('log')).toEqual([])
+    await wal.close().catch(() => undefined)
+  })
+})
