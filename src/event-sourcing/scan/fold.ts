@@ -1,3 +1,4 @@
+import { jsonOutputOf } from '../../codec/encodings/encoding.js'
 import type { LogCursor, ReadableLog } from '../../core/backend.js'
 import { refusedResult, refusePromise } from '../../core/callbacks.js'
 import { internalsOf } from '../../core/internals.js'
@@ -62,7 +63,7 @@ export class Fold<T, State> {
       mergeCommits: () => true,
       skipGaps,
       // The state may keep or change a payload. Parsed JSON shares no memory, and is read faster without a copy.
-      copy: this.#log.encoding.name !== 'json',
+      copy: jsonOutputOf(this.#log.encoding) === undefined,
     })
     onAbort(signal, reason => this.#cursor.close(reason))
     this.#evolve = evolve

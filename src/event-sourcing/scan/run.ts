@@ -83,7 +83,8 @@ export class ScanRun<T, State> {
   #fail(error: unknown): void {
     if (!this.#stopped.signal.aborted && !isClosing(this.#wal)) {
       this.#hasFailed = true
-      this.#storage.logFailure(error, this.#fold?.evolvingIndex)
+      const unreadableIndex = this.#fold && error instanceof WalError ? error.index : undefined
+      this.#storage.logFailure(error, this.#fold?.evolvingIndex ?? unreadableIndex)
     }
     this.#output.error(error)
   }
