@@ -1,4 +1,5 @@
 // Runs the installed package under module loaders, test runners and coverage tools.
+import { writeSampleTests } from './jest-samples.mjs'
 import { nodePackages, Project, report, smokeFailure } from './lib.mjs'
 
 const packages = [
@@ -91,6 +92,7 @@ project.write(
   'jest-esm/jest.config.cjs',
   `module.exports = { testMatch: ['**/*.test.mjs'], rootDir: __dirname, transform: {} }`,
 )
+await writeSampleTests(project)
 project.write(
   'vitest/log.test.mjs',
   `import { expect, test, vi } from 'vitest'\n${imported}\n${renderTests([['', '{ now: 1234 }', '']]).replaceAll('jest.', 'vi.')}`,
@@ -122,6 +124,10 @@ project.write(
 )
 
 const passed = ({ status, output }) => (status === 0 ? undefined : `exit code ${status}\n${output.slice(-3000)}`)
+
+/** Jest hides the 'warning' event from a test, so only its output shows that the sample of a full disk has warned. */
+const passedAndWarned = result =>
+  passed(result) ?? (result.output.includes('WalrusWarning: no space left') ? undefined : 'no warning was printed')
 
 /** Instruments the package itself. */
 function istanbul() {
@@ -177,11 +183,14 @@ for (const [name, executable] of Object.entries(nodes)) {
       `ts-node ESM, ${name}`,
       () => smokeFailure(project.run(executable, '--no-warnings', '--loader', 'ts-node/esm', 'smoke.mts')),
     ],
-    [`jest, CommonJS, ${name}`, () => passed(runBin(executable, JEST, '--config', 'jest-cjs/jest.config.cjs'))],
+    [
+      `jest, CommonJS, ${name}`,
+      () => passedAndWarned(runBin(executable, JEST, '--config', 'jest-cjs/jest.config.cjs')),
+    ],
     [
       `jest, ES modules, ${name}`,
       () =>
-        passed(
+        passedAndWarned(
           project.run(
             executable,
             '--experimental-vm-modules',

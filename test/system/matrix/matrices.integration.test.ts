@@ -10,6 +10,7 @@ beforeAll(assertBuildIsFresh)
 it.each([
   ['bundlers', 'esbuild', 'webpack', 'bundle size'],
   ['runtimes', 'bun'],
+  ['loaders', 'jest'],
 ])(
   'the packed package passes the %s matrix',
   async (matrix, ...cases) => {
