@@ -1,4 +1,3 @@
-import { basename } from 'node:path'
 import { basename, dirname } from 'node:path'
 import type { CheckpointRecord, Position, StoredCheckpoint, StoredFailure } from '../core/backend.js'
 import { WalError } from '../core/errors.js'
