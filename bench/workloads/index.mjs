@@ -20,6 +20,7 @@ import { service } from './service.mjs'
 import { stalls } from './stalls.mjs'
 import { state } from './state.mjs'
 import { sustained } from './sustained.mjs'
+import { views } from './views.mjs'
 
 /**
  * @typedef {object} Workload
@@ -64,6 +65,7 @@ export const workloads = Object.entries({
   cluster,
   history,
   models,
+  views,
   stalls,
   lifecycle,
   large,
