@@ -1,25 +1,57 @@
 import { expect, it } from 'vitest'
 import { startProgram } from '../helpers/program.js'
 import { replaceOnce } from '../helpers/replace.js'
-import { sample, writeProgram } from './programs.js'
+import { recipeCode, sample, writeProgram } from './programs.js'
 
-/** Fills the log behind a hold, and releases it only after both calls have found the log full. */
-const DRIVER = `
+/** Each defines `wal`, and `deliver(id)` for a message from a queue. */
+const PROGRAMS = {
+  'the sample of "Acknowledging a source"': `
+    ${sample('guides/exactly-once-ingestion.md', 'storeMessage').split('// Usage')[0]}
+    const deliver = id => storeMessage(id, 'tea')`,
+  'the inbox recipe': `
+    ${recipeCode('inbox')}
+    const wal = inbox
+    const deliver = id => receive(id, { cents: 5 })`,
+}
+
+/** Fills the log behind a hold. */
+const FILL = `
   const hold = wal.consumer('hold')
   const paused = new Promise(resolve => wal.once('pause', resolve))
-  while (wal.status !== 'paused') await Promise.race([wal.append('x'.repeat(8000)), paused])
-
-  const results = Promise.all([storeMessage('order-1', 'tea'), storeAt(1, 'jam')])
-  await hold.close()
-  console.log(...(await results), await storeMessage('order-1', 'tea'), await storeAt(1, 'jam'))
-  await wal.close()
+  const fill = () => Promise.all(Array.from({ length: 50 }, () => deliver(crypto.randomUUID().repeat(7))))
+  while (wal.status !== 'paused') await Promise.race([fill(), paused])
 `
 
-it('stores each record once in a log that was full, with the sample of "Acknowledging a source"', async () => {
-  const code = sample('guides/exactly-once-ingestion.md', 'storeMessage').split('// Usage')[0]!
+async function outputOf(code: string, driver: string): Promise<string> {
   const bounded = replaceOnce(code, 'encoding:', 'retention: { maxBytes: 256 * 1024 }, encoding:')
-  const program = startProgram(writeProgram(bounded + DRIVER), 'main.mjs')
-
+  const program = startProgram(writeProgram(`${bounded}\n${driver}\nawait wal.close()`), 'main.mjs')
   expect(await program.ended, program.stderr).toBe(0)
-  expect(program.stdout).toBe('stored stored duplicate duplicate\n')
+  return program.stdout
+}
+
+it.for(Object.entries(PROGRAMS))('stores 200 messages that wait for space once each, with %s', async ([, code]) => {
+  const driver = `${FILL}
+    const results = Promise.all(Array.from({ length: 300 }, (_, n) => deliver('order-' + (n % 200))))
+    await hold.close()
+    console.log(JSON.stringify(await results))`
+
+  const expected = [...Array(200).fill('stored'), ...Array(100).fill('duplicate')]
+  expect(JSON.parse(await outputOf(code, driver))).toEqual(expected)
+})
+
+it.for(Object.entries(PROGRAMS))('rejects an unusable id as invalid, with %s', async ([, code]) => {
+  const driver = `
+    for (const id of [undefined, null, 7, Buffer.from('a'), '', 'x'.repeat(256)])
+      console.log(await deliver(id).catch(error => error.code))`
+
+  expect(await outputOf(code, driver)).toBe('WAL_INVALID_ENTRY\n'.repeat(6))
+})
+
+it('stores a record with a sequence once in a log that was full', async () => {
+  const driver = `${FILL}
+    const result = storeAt(1, 'jam')
+    await hold.close()
+    console.log(await result, await storeAt(1, 'jam'))`
+
+  expect(await outputOf(PROGRAMS['the sample of "Acknowledging a source"'], driver)).toBe('stored duplicate\n')
 })
