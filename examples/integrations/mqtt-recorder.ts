@@ -6,7 +6,8 @@
 //   mosquitto_pub -q 1 -t readings -m '{"sensor":"roof","bootId":"x7Kq2f","counter":1,"time":"2010-01-01T06:00:00Z","celsius":3.5}'
 //   curl 127.0.0.1:8080
 //
-// It needs the packages mqtt, rxjs and zod. Before Node.js 24, run it with `npx tsx`. To adapt it, see the lists at the end.
+// It needs the packages mqtt, rxjs and zod. Before Node.js 24, run it with `npx tsx`. To record other data,
+// edit part 1. Then read "Before you go to production" at the end.
 import { EventEmitter, on, once } from 'node:events'
 import { createServer } from 'node:http'
 import { Readable } from 'node:stream'
@@ -17,17 +18,17 @@ import { json, openWal, WalError } from 'walrus-wal'
 import { scanLog } from 'walrus-wal/rxjs'
 import { z } from 'zod'
 
+// 1. Describe your data.
+
+// The broker keeps every subscription of a CLIENT_ID, so an earlier TOPIC is still recorded, without an error.
+// After you change TOPIC, call client.unsubscribeAsync() for the old one. What is already queued still arrives.
 const TOPIC = 'readings'
 const CLIENT_ID = 'readings-recorder' // The broker keeps our queue under this id.
-const SESSION_NEVER_EXPIRES = 0xffff_ffff
-const NO_RETAINED_MESSAGES = 2
-const MAX_CONCURRENT_APPENDS = 256 // Concurrent appends share an fsync.
 const MAX_LOG_BYTES = 64 * 1024 * 1024
 const MAX_REJECTED_LOG_BYTES = 16 * 1024 * 1024
-const MAX_REJECTED_MESSAGE_BYTES = MAX_REJECTED_LOG_BYTES / 4
-const RECONNECT_DELAY_MS = 500
-const STOP_TIMEOUT_MS = 5000
 
+// The schema also runs at each read, so it must accept every stored reading, and a default must be constant.
+// If readings have no time, add one to the record in parse().
 const schema = z.object({
   sensor: z.string(),
   bootId: z.string(), // A random id that the sensor chooses at each start, when its counter starts over.
@@ -38,7 +39,32 @@ const schema = z.object({
 
 type Reading = z.infer<typeof schema>
 type Totals = Map<string, { count: number; sum: number }>
-type Delivery = { payload: Buffer; acknowledge: () => void }
+
+// A key has at most 255 bytes, and must be the same in every delivery. If two readings share one, the second is dropped
+// without an error. So a counter alone is not enough. A UUID from the sender is, or a sensor with a time that never repeats.
+function keyOf({ sensor, bootId, counter }: Reading): string {
+  return JSON.stringify([sensor, bootId, counter])
+}
+
+function dayOf(reading: Reading): string {
+  return reading.time.slice(0, 'YYYY-MM-DD'.length)
+}
+
+// Keep all state in the totals, as plain data. To ignore a reading, return them unchanged.
+// Readings arrive in any order. To keep the latest one, compare their times.
+// If you change this function or Totals later, raise the revision in part 3.
+function addReading(totals: Totals, reading: Reading): Totals {
+  const day = dayOf(reading)
+  const { count, sum } = totals.get(day) ?? { count: 0, sum: 0 }
+  return totals.set(day, { count: count + 1, sum: sum + reading.celsius })
+}
+
+function toRows(totals: Totals) {
+  const rows = Array.from(totals, ([day, { count, sum }]) => ({ day, count, mean: sum / count }))
+  return rows.sort((a, b) => a.day.localeCompare(b.day))
+}
+
+// 2. Open a bounded log that starts a new segment at the first reading of each day. A late reading joins the current one.
 
 const [brokerUrl = 'mqtt://127.0.0.1', directory = 'data/mqtt-readings', httpPort = '8080', logToRetry] =
   process.argv.slice(2)
@@ -46,12 +72,6 @@ const [brokerUrl = 'mqtt://127.0.0.1', directory = 'data/mqtt-readings', httpPor
 const shutdown = new AbortController()
 process.on('SIGTERM', () => shutdown.abort())
 process.on('SIGINT', () => shutdown.abort())
-
-// 1. Open a bounded log that starts a new segment at the first reading of each day. A late reading joins the current one.
-
-function dayOf(reading: Reading): string {
-  return reading.time.slice(0, 'YYYY-MM-DD'.length)
-}
 
 const days = new Subject<string>()
 const newDay = days.pipe(distinct())
@@ -68,11 +88,34 @@ await using wal = await openWal(`${directory}/log`, {
 await using rejected = await openWal(`${directory}/rejected`, { retention: { maxBytes: MAX_REJECTED_LOG_BYTES } })
 rejected.on('remove', ({ segment }) => console.error(`rejected log is full: deleted up to entry ${segment.lastIndex}`))
 
-// 2. Store each reading under a key of its own. Do not use `producer`, which takes a late reading for a duplicate.
+// 3. Tail the log into a view. A snapshot saves the totals with their last index, so a restart resumes exactly there.
 
-function keyOf({ sensor, bootId, counter }: Reading): string {
-  return JSON.stringify([sensor, bootId, counter])
-}
+// An Observable of the totals. It runs while it has a subscriber.
+const projection = scanLog(wal, 'daily', {
+  initial: (): Totals => new Map(),
+  evolve: addReading,
+  // Under the same revision, new code continues from the old totals. Once the log has deleted entries, a new revision or
+  // view needs a further step. See "Changing a view" and "Adding a view later" in docs/guides/projections.md.
+  revision: 1,
+})
+
+// 4. Answer queries. A new subscriber's first totals have every reading that was acknowledged before.
+
+const server = createServer(async (_request, response) => {
+  try {
+    const rows = await firstValueFrom(projection.pipe(map(toRows))) // Copy in map(), because the totals keep changing.
+    response.setHeader('content-type', 'application/json').end(JSON.stringify(rows))
+  } catch (error) {
+    console.error(`query failed: ${error}`)
+    response.writeHead(503).end('try again')
+  }
+})
+server.listen(Number(httpPort), '127.0.0.1')
+
+// 5. Store each reading under a key of its own. Do not use `producer`, which takes a late reading for a duplicate.
+
+const MAX_CONCURRENT_APPENDS = 256 // Concurrent appends share an fsync.
+const MAX_REJECTED_MESSAGE_BYTES = MAX_REJECTED_LOG_BYTES / 4
 
 async function keepRejected(error: unknown, payload: Buffer): Promise<void> {
   while (rejected.status === 'paused') await rejected.drained()
@@ -117,28 +160,39 @@ async function retryRejected(path: string): Promise<void> {
   console.log(`retried all messages of ${path}`)
 }
 
-// 3. Store many messages at a time, acknowledge them in order, and connect again whenever the connection ends.
+// 6. Run until the shutdown. An error in the log or the view ends the program.
 
-// MQTT.js has no manual acknowledgement. The callback of handleMessage() both sends the PUBACK packet and reads the
-// next message. If we pass it an error, it only reads the next message, and we can send the packet later.
-const ACKNOWLEDGE_LATER = new Error('not stored yet')
+const RECONNECT_DELAY_MS = 500
+const STOP_TIMEOUT_MS = 5000
 
-function sendPuback(client: mqtt.MqttClient, messageId: number): void {
-  const packet = Buffer.from([0x40, 2, 0, 0]) // The packet's type, the length of the rest, and room for the id.
-  packet.writeUInt16BE(messageId, 2)
-  client.stream.write(packet)
+async function storeDelivery(delivery: Delivery): Promise<Delivery> {
+  await store(delivery.payload)
+  return delivery
 }
 
-// MQTT.js 5.0 to 5.17 behave that way, but do not document it. With QoS 2, they always acknowledge too early.
-// This listener runs before a packet is written, so its error ends the program while the broker still has the message.
-function refuseEarlyAcknowledgement({ cmd }: mqtt.Packet): void {
-  if (cmd === 'puback') throw new Error('This version of MQTT.js acknowledges unstored messages. Use mqtt@5.17.')
-  if (cmd === 'pubrec') throw new Error('A message has QoS 2. Subscribe with QoS 1, under a new CLIENT_ID.')
+/** Stores many messages at a time, acknowledges them in order, and connects again whenever the connection ends. */
+async function recordFeed(): Promise<void> {
+  if (logToRetry !== undefined) await retryRejected(logToRetry)
+  while (!shutdown.signal.aborted) {
+    // map() keeps the order of the messages, which MQTT requires for their acknowledgements.
+    const stored = Readable.from(receive()).map(storeDelivery, { concurrency: MAX_CONCURRENT_APPENDS })
+    for await (const delivery of stored) delivery.acknowledge()
+    if (!shutdown.signal.aborted) await sleep(RECONNECT_DELAY_MS)
+  }
 }
 
-/** Yields the messages of one connection. */
-async function* receive(): AsyncGenerator<Delivery> {
-  const client = mqtt.connect(brokerUrl, {
+// A stop waits for the pending appends, unless the log stays full. The broker keeps what we have not acknowledged.
+const stopTimeout = once(shutdown.signal, 'abort').then(() => sleep(STOP_TIMEOUT_MS, undefined, { ref: false }))
+await Promise.race([recordFeed(), lastValueFrom(projection), stopTimeout])
+server.close().closeAllConnections()
+
+// 7. Talk to the broker. Apart from credentials or TLS options in connect(), you should not need to change this part.
+
+type Delivery = { payload: Buffer; acknowledge: () => void }
+
+function connect(): mqtt.MqttClient {
+  const SESSION_NEVER_EXPIRES = 0xffff_ffff
+  return mqtt.connect(brokerUrl, {
     protocolVersion: 5,
     clientId: CLIENT_ID,
     clean: false,
@@ -147,24 +201,47 @@ async function* receive(): AsyncGenerator<Delivery> {
     // If the broker has lost the session, their numbers belong to other messages by then.
     reconnectPeriod: 0,
   })
-  const connection = new EventEmitter()
+}
 
-  // Do not use the 'message' event, because the client would acknowledge without waiting for the log.
-  client.handleMessage = (message, readNext) => connection.emit('message', message, readNext)
-  client.on('packetsend', refuseEarlyAcknowledgement)
-  client.on('close', () => connection.emit('close'))
-  client.on('error', error => console.error(`connection failed: ${error}`))
+/** Subscribes once the client has connected, and reports why its connection has ended. */
+function subscribe(client: mqtt.MqttClient): void {
+  const NO_RETAINED_MESSAGES = 2
+  let problem = 'the broker has closed the connection without an answer. Check that it supports MQTT 5 on this port.'
+
   client.on('connect', async ({ sessionPresent }) => {
+    problem = 'the broker has closed the connection. If this repeats, check that no other client has our CLIENT_ID.'
     if (!sessionPresent && wal.lastIndex > 0) console.error('the broker has lost our queue, so readings may be missing')
     try {
       // A retained reading would come again with every connection, even after the log has forgotten its key.
       await client.subscribeAsync(TOPIC, { qos: 1, rh: NO_RETAINED_MESSAGES })
       console.log(`subscribed to ${TOPIC}`)
     } catch (error) {
-      console.error(`subscription failed: ${error}`)
-      disconnect()
+      // A cut connection also rejects the call, but by then it has been reported as what it is.
+      problem = `subscription failed: ${error}`
+      client.end(true)
     }
   })
+  client.on('error', error => {
+    problem = `connection failed: ${error}`
+  })
+  client.once('close', () => {
+    if (!shutdown.signal.aborted) console.error(problem)
+  })
+}
+
+/** Yields the messages of one connection. */
+async function* receive(): AsyncGenerator<Delivery> {
+  // MQTT.js has no manual acknowledgement. The callback of handleMessage() both sends the PUBACK packet and reads the
+  // next message. If we pass it an error, it only reads the next message, and we can send the packet later.
+  const ACKNOWLEDGE_LATER = new Error('not stored yet')
+  const client = connect()
+  const connection = new EventEmitter()
+
+  // Do not use the 'message' event, because the client would acknowledge without waiting for the log.
+  client.handleMessage = (message, readNext) => connection.emit('message', message, readNext)
+  client.on('packetsend', refuseEarlyAcknowledgement)
+  client.on('close', () => connection.emit('close'))
+  subscribe(client)
 
   const disconnect = () => client.end(true)
   shutdown.signal.addEventListener('abort', disconnect)
@@ -182,74 +259,19 @@ async function* receive(): AsyncGenerator<Delivery> {
   }
 }
 
-async function storeDelivery(delivery: Delivery): Promise<Delivery> {
-  await store(delivery.payload)
-  return delivery
+function sendPuback(client: mqtt.MqttClient, messageId: number): void {
+  const packet = Buffer.from([0x40, 2, 0, 0]) // The packet's type, the length of the rest, and room for the id.
+  packet.writeUInt16BE(messageId, 2)
+  client.stream.write(packet)
 }
 
-async function recordFeed(): Promise<void> {
-  if (logToRetry !== undefined) await retryRejected(logToRetry)
-  while (!shutdown.signal.aborted) {
-    // map() keeps the order of the messages, which MQTT requires for their acknowledgements.
-    const stored = Readable.from(receive()).map(storeDelivery, { concurrency: MAX_CONCURRENT_APPENDS })
-    for await (const delivery of stored) delivery.acknowledge()
-    if (!shutdown.signal.aborted) await sleep(RECONNECT_DELAY_MS)
-  }
+// MQTT.js 5.0 to 5.17 behave as receive() expects, but do not document it. With QoS 2, they acknowledge too early.
+// This listener runs before a packet is written, so its error ends the program while the broker still has the message.
+function refuseEarlyAcknowledgement({ cmd }: mqtt.Packet): void {
+  if (cmd === 'puback') throw new Error('This version of MQTT.js acknowledges unstored messages. Use mqtt@5.17.')
+  if (cmd === 'pubrec') throw new Error('A message has QoS 2. Subscribe with QoS 1, under a new CLIENT_ID.')
 }
 
-// 4. Tail the log into a view. A snapshot saves the totals with their last index, so a restart resumes exactly there.
-
-// To ignore a reading, return the totals unchanged.
-function addReading(totals: Totals, reading: Reading): Totals {
-  const day = dayOf(reading)
-  const { count, sum } = totals.get(day) ?? { count: 0, sum: 0 }
-  return totals.set(day, { count: count + 1, sum: sum + reading.celsius })
-}
-
-// An Observable of the totals. It runs while it has a subscriber.
-const projection = scanLog(wal, 'daily', {
-  initial: (): Totals => new Map(),
-  evolve: addReading,
-  // Raise the revision when you change Totals or addReading(), or the new code continues from the old totals.
-  revision: 1,
-})
-
-// 5. Answer queries. A new subscriber's first totals have every reading that was acknowledged before.
-
-function toRows(totals: Totals) {
-  const rows = Array.from(totals, ([day, { count, sum }]) => ({ day, count, mean: sum / count }))
-  return rows.sort((a, b) => a.day.localeCompare(b.day))
-}
-
-const server = createServer(async (_request, response) => {
-  try {
-    const rows = await firstValueFrom(projection.pipe(map(toRows))) // Copy in map(), because the totals keep changing.
-    response.setHeader('content-type', 'application/json').end(JSON.stringify(rows))
-  } catch (error) {
-    console.error(`query failed: ${error}`)
-    response.writeHead(503).end('try again')
-  }
-})
-server.listen(Number(httpPort), '127.0.0.1')
-
-// 6. Run until the shutdown. An error in the log or the view ends the program.
-//    A stop waits for the pending appends, unless the log stays full. The broker keeps what we have not acknowledged.
-
-const stopTimeout = once(shutdown.signal, 'abort').then(() => sleep(STOP_TIMEOUT_MS, undefined, { ref: false }))
-await Promise.race([recordFeed(), lastValueFrom(projection), stopTimeout])
-server.close().closeAllConnections()
-
-// To record other data, change TOPIC, CLIENT_ID, `schema`, keyOf(), dayOf(), Totals, addReading() and toRows():
-// - A key has at most 255 bytes, and must be the same in every delivery. If two readings share one, the second is dropped
-//   without an error. So a counter alone is not enough. A UUID from the sender is, or a sensor with a time that never repeats.
-// - The broker keeps every subscription of a CLIENT_ID, so an earlier TOPIC is still recorded, without an error.
-//   After you change TOPIC, call client.unsubscribeAsync() for the old one. What is already queued still arrives.
-// - Readings arrive in any order. To keep the latest one in the view, compare their times.
-// - The schema also runs at each read, so it must accept every stored reading, and a default must be constant.
-//   If readings have no time, add one to the record before you store it.
-// - Keep all state in the view, as plain data. Once the log has deleted entries, a new or changed view needs a further step.
-//   See "Adding a view later" and "Changing a view" in docs/guides/projections.md.
-//
 // Before you go to production:
 // - The log forgets a key when retention deletes its entry, and would then count a repeat again. 64 MiB keep the last
 //   250,000 or so of these readings. Choose a bound that lasts longer than a sensor or the broker can repeat one.
@@ -260,11 +282,14 @@ server.close().closeAllConnections()
 //   Raise `max_queued_messages`, and set `persistence true`. A crash of the broker still loses those since its last save.
 //   It also repeats the queue of that save, so the log's keys must outlast `autosave_interval` (30 minutes by default).
 //   Above about 130 messages a second, that needs a larger bound than 64 MiB.
-// - Only the messages that the broker sends without waiting for an acknowledgement can share an fsync. On a slow disk,
-//   raise Mosquitto's `max_inflight_messages` from 20. Do not set `receiveMaximum` here: mochi-mqtt 2.7.9 then loses messages.
+// - Only the messages that the broker sends without waiting for an acknowledgement can share an fsync. Mosquitto 2.0.20
+//   sends 20. With 10 ms for each fsync, we then store about 700 messages a second. For more, raise its
+//   `max_inflight_messages`. Do not set `receiveMaximum` in connect(), because mochi-mqtt 2.7.9 then loses messages.
 // - Alert on "message rejected". 16 MiB keep the last 65,000 or more, and only the first 4 MiB of a larger message.
 //   To read them, run `npx walrus-wal cat DIRECTORY/rejected`. To store them, correct the schema, stop the recorder,
 //   rename that directory, and pass its new path as LOG_TO_RETRY.
 // - Give each recorder its own CLIENT_ID, also in a trial. Otherwise, one takes the messages of the other.
-// - Run it under a supervisor that restarts it. It exits if the disk is too full for a snapshot.
+// - Run it under a supervisor that restarts it.
+// - After the first start, pass `createIfMissing: false` to the first openWal(). Otherwise, if the directory is deleted
+//   or its volume is not mounted, the recorder starts again with empty totals.
 // - The snapshots are the only record of the deleted readings. `walrus-wal backup` copies them with the running log.

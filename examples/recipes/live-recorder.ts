@@ -63,6 +63,7 @@ rejected.on('remove', ({ segment }) => console.error(`rejected log is full: dele
 async function keepRejected(error: unknown, line: unknown): Promise<void> {
   const reason = error instanceof z.ZodError ? z.prettifyError(error) : error
   try {
+    while (rejected.status === 'paused') await rejected.drained()
     const index = await rejected.append(Buffer.isBuffer(line) ? line : Buffer.from(JSON.stringify(line)))
     console.error(`line rejected (entry ${index}): ${reason}`)
   } catch (appendError) {
@@ -159,11 +160,14 @@ async function serveSampleFeed(): Promise<number> {
 //   See "Adding a view later" and "Changing a view" in docs/guides/projections.md.
 //
 // Before you go to production:
-// - Raise the two bounds, which are tiny here. Each save writes the whole view, so raise SAVE_INTERVAL_MS too.
-//   The default is 10 seconds.
+// - Raise the two bounds, which are tiny here. Each save writes the whole view, so remove `saveIntervalMs`.
+//   The default is 10 seconds, and longer for a large view.
 // - While the log is full, the recorder does not read, so the feed may drop lines. A stop then waits for space.
 // - Alert on "line rejected". To store those lines, correct the schema, stop the recorder, and move DIRECTORY/rejected to
-//   ./retry. Then run the recorder on port 9000 until this command ends. Do it only once, or the lines count twice.
+//   ./retry. Then run these side by side, until the first ends. Do it only once, or the lines count twice.
 //     npx walrus-wal cat retry --format raw | socat -t 3600 - TCP-LISTEN:9000,bind=127.0.0.1
-// - Run it under a supervisor that restarts it. It exits if the disk is too full for a snapshot.
+//     node live-recorder.ts 9000 127.0.0.1 DIRECTORY
+// - Run it under a supervisor that restarts it.
+// - After the first start, pass `createIfMissing: false` to the first openWal(). Otherwise, if the directory is deleted
+//   or its volume is not mounted, the recorder starts again with empty totals.
 // - The snapshots are the only record of the deleted readings. `walrus-wal backup` copies them with the running log.

@@ -1,11 +1,12 @@
 // Feeds the live recorder faster than it can store, so that its buffers are full when a connection ends.
 import { once } from 'node:events'
-import { cpSync } from 'node:fs'
+import { cpSync, renameSync, rmSync } from 'node:fs'
 import { type AddressInfo, createServer, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { json, openWal } from 'walrus-wal'
-import { startProgram } from '../helpers/program.js'
+import { programDirectory, startProgram } from '../helpers/program.js'
+import { fromRoot } from '../helpers/project.js'
 import { replaceOnce } from '../helpers/replace.js'
 import { range } from '../system/contract/fixture.js'
 import { recipeCode, writeProgram } from './programs.js'
@@ -57,18 +58,54 @@ it("loses lines if it does not empty the socket's buffer", async () => {
   expect(await countLostLines(broken)).toBeGreaterThan(0)
 })
 
-it('keeps a line that is not JSON, that the schema refuses, or for which the schema throws', async () => {
-  const sent = ['sius":1}\n', '{"status":"up"}\n', LINE]
+/** Sends `feed` on the first connection, and stops the recorder at the second. */
+async function record(code: string, directory: string, feed: string) {
   let connections = 0
-  const port = await serveFeed(socket => (++connections === 1 ? socket.end(sent.join('')) : program.child.kill()))
-  const faulty = replaceOnce(recipeCode('live-recorder'), 'z.number()', 'z.number().transform(n => calibrate(n))')
-  const cwd = writeProgram(forNode20(faulty))
-  const program = startProgram(cwd, 'main.mjs', port)
-  expect(await program.ended, program.stderr).toBe(0)
+  const port = await serveFeed(socket => (++connections === 1 ? socket.end(feed) : program.child.kill()))
+  const program = startProgram(writeProgram(forNode20(code)), 'main.mjs', port, '127.0.0.1', directory)
+  return { exitCode: await program.ended, stdout: program.stdout, stderr: program.stderr }
+}
 
-  await using rejected = await openWal(join(cwd, 'data/feed/rejected'))
-  const entries = await rejected.replay().toArray()
-  expect(entries.map(({ data }) => `${Buffer.from(data)}\n`)).toEqual(sent)
+/** Follows the recipe's steps to get the rejected lines. */
+async function takeRejected(directory: string): Promise<string> {
+  renameSync(join(directory, 'rejected'), join(directory, 'retry'))
+  const cat = startProgram(directory, fromRoot('dist/cli/walrus.cjs'), 'cat', 'retry', '--format', 'raw')
+  expect(await cat.ended, cat.stderr).toBe(0)
+  return cat.stdout
+}
+
+it('keeps invalid lines, and stores those of a faulty schema when they are fed in again', async () => {
+  const [code, directory] = [recipeCode('live-recorder'), programDirectory()]
+  const sent = `sius":1}\n{"status":"up"}\n${LINE}`
+  const faulty = replaceOnce(code, 'z.number()', 'z.number().transform(n => calibrate(n))')
+  expect(await record(faulty, directory, sent)).toMatchObject({ exitCode: 0, stdout: '' })
+
+  const kept = await takeRejected(directory)
+  expect(kept).toBe(sent)
+  expect(await record(code, directory, kept)).toMatchObject({ exitCode: 0, stdout: reportOf([JSON.parse(LINE)]) })
+})
+
+it('deletes the oldest rejected lines with a report, and keeps recording', async () => {
+  const directory = programDirectory()
+  const small = replaceOnce(recipeCode('live-recorder'), '16 * 1024 * 1024', '256 * 1024')
+  const invalid = range(1, 200).map(n => `${n}${'x'.repeat(4000)}\n`)
+  const { stdout, stderr } = await record(small, directory, invalid.join('') + LINE)
+  expect(stdout).toBe(reportOf([JSON.parse(LINE)]))
+
+  const deleted = Number(stderr.match(/(?<=rejected log is full: deleted up to entry )\d+/g)?.at(-1))
+  expect(deleted).toBeGreaterThan(0)
+  expect(await takeRejected(directory)).toBe(invalid.slice(deleted).join(''))
+})
+
+it('refuses to start without its log once it has createIfMissing: false', async () => {
+  const [code, directory] = [recipeCode('live-recorder'), programDirectory()]
+  const forProduction = replaceOnce(code, 'rotation:', 'createIfMissing: false, rotation:')
+  await record(code, directory, LINE)
+  expect((await record(forProduction, directory, LINE)).stdout).toContain('2 readings')
+
+  rmSync(join(directory, 'log'), { recursive: true })
+  const refused = await record(forProduction, directory, LINE)
+  expect(refused).toMatchObject({ exitCode: 1, stderr: expect.stringContaining('WAL_NOT_FOUND') })
 })
 
 type Reading = { time: string; celsius: number }

@@ -1,6 +1,6 @@
 // Runs the MQTT recorder against a real Mosquitto, and compares its answers with the readings that were published.
 import { once } from 'node:events'
-import { readFileSync, renameSync, writeFileSync } from 'node:fs'
+import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { type AddressInfo, createConnection, createServer, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream'
@@ -357,4 +357,51 @@ it('warns and subscribes again if the broker has lost the session, and stops dur
   await stopBroker()
   await recorder.stop()
   expect(recorder.stderr).toContain('the broker has lost our queue')
+})
+
+it('refuses to start without its log once it has createIfMissing: false', async () => {
+  const { log, publish, start, startSubscribed } = await setUp()
+  const forProduction: Edit = ['rotation:', 'createIfMissing: false, rotation:']
+  await (await startSubscribed()).stop()
+  await publish([messageOf(1)])
+  const recorder = await start(forProduction)
+  expect(await recorder.finalRows()).toEqual(expectedRows([1]))
+  await recorder.stop()
+
+  rmSync(log, { recursive: true })
+  const refused = await start(forProduction)
+  expect(await refused.ended).toBe(1)
+  expect(refused.stderr).toContain('WAL_NOT_FOUND')
+  expect(existsSync(log)).toBe(false)
+})
+
+/** What a broker does with a packet. It gets CONNECT first, and then SUBSCRIBE. */
+type Reply = (socket: Socket, packet: Buffer) => void
+const hangUp: Reply = socket => socket.end()
+const reset: Reply = socket => socket.resetAndDestroy()
+const acceptConnection: Reply = socket => socket.write(Buffer.from([0x20, 3, 0, 0, 0]))
+const refuseSubscription: Reply = (socket, packet) =>
+  socket.write(Buffer.from([0x90, 4, ...packet.subarray(2, 4), 0, 0x87]))
+
+it.for<[string, Reply[], RegExp]>([
+  ['closes it without an answer', [hangUp], /supports MQTT 5/],
+  ['closes it during the subscription', [acceptConnection, hangUp], /^the broker has closed .*CLIENT_ID/],
+  ['resets it during the subscription', [acceptConnection, reset], /^connection failed: .*ECONNRESET/],
+  ['refuses the subscription', [acceptConnection, refuseSubscription], /^subscription failed: .*Not authorized/],
+])('reports each connection whose broker %s', async ([, replies, report]) => {
+  const broker = createServer(socket => {
+    const remaining = [...replies]
+    socket.on('error', () => {}).on('data', (packet: Buffer) => remaining.shift()?.(socket, packet))
+  })
+  await once(broker.listen(0, '127.0.0.1'), 'listening')
+  onTestFinished(() => void broker.close())
+  const cwd = programDirectory()
+  writeFileSync(join(cwd, 'main.mjs'), example)
+  const url = `mqtt://127.0.0.1:${(broker.address() as AddressInfo).port}`
+  const recorder = startProgram(cwd, 'main.mjs', url, 'data', '0')
+
+  const reports = () => recorder.stderr.match(/^(the broker|connection|subscription) .*\n/gm) ?? []
+  await until(() => reports().length >= 2)
+  await recorder.kill()
+  for (const line of reports()) expect(line).toMatch(report)
 })
