@@ -124,7 +124,7 @@ function writeSampleFile(): string {
 // - A file of further readings needs another producer id. To correct a stored reading, import into a new directory.
 //
 // Before you go to production:
-// - Raise the two bounds, which are tiny here. Each save writes the whole view, so raise SAVE_INTERVAL_MS too.
+// - Raise the two bounds, which are tiny here. Each save writes the whole view, so remove `saveIntervalMs`.
 //   The default is 10 seconds, and more for a large view.
 // - After the first run, pass `createIfMissing: false` to openWal(). Otherwise a missing directory starts a new log.
 // - The snapshots are the only record of the deleted readings. `walrus-wal backup` copies them with the running log.
