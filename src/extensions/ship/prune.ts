@@ -100,10 +100,14 @@ export function planPrune(archive: Archive, windowStart: number | undefined): Pr
       objects.push(object)
     }
 
-    const advances = oldest !== undefined && (expired.length > 0 || archive.holes().some(({ last }) => last < keepFrom))
-    const marker = advances ? { sequence: keepFrom, time: oldest.time, firstIndex: oldest.firstIndex } : undefined
     const snapshotsFrom = oldest === undefined ? keepFrom : oldestSnapshotFrom(oldest)
     const parts = snapshotsFrom > 1 ? (await listParts(archive)).filter(({ last }) => last < snapshotsFrom) : []
+
+    const losesEntries = expired.length > 0 || archive.holes().some(({ last }) => last < keepFrom)
+    // A state that has lost only its snapshots leaves the window too.
+    const losesViews = parts.length > 0 && (oldest?.time ?? 0) > (archive.markers.at(-1)?.time ?? 0)
+    const advances = oldest !== undefined && (losesEntries || losesViews)
+    const marker = advances ? { sequence: keepFrom, time: oldest.time, firstIndex: oldest.firstIndex } : undefined
     return { marker, objects: [...objects, ...parts].sort((a, b) => a.last - b.last) }
   })
 }

@@ -37,6 +37,8 @@ interface Moment {
   log: FollowView
   /** The oldest upload that the log's segments need. */
   base: number
+  /** What `base` will be if this upload's refresh succeeds. It does not if the log deletes the segment first. */
+  refreshedBase: number
   /** The header of the next object. */
   info: ObjectInfo
 }
@@ -264,7 +266,7 @@ export class SnapshotUploader {
 function isDue({ newest, uploaded }: TrackedView): boolean {
   if (newest === undefined) return false
   if (uploaded === undefined || uploaded.status === 'lost' || uploaded.source.context !== newest.context) return true
-  return !isCurrent(uploaded.ref, newest.moment.log.firstIndex, newest.moment.base)
+  return !isCurrent(uploaded.ref, newest.moment.log.firstIndex, newest.moment.refreshedBase)
 }
 
 /** Whether the snapshot needs no entry and no upload that the log's own state does not need. */

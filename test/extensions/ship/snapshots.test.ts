@@ -235,6 +235,16 @@ describe('pruning', () => {
     expect([parts().length, await restoredState({}, 3)]).toEqual([1, 'converted'])
   })
 
+  it('moves the start of the window even if it deletes only snapshots', async () => {
+    const { fixture, store, save, settle, restoredState } = await logWithView()
+    const at = await fixture.timestamp()
+    await save('converted', 2)
+    await settle()
+    const { oldestAt } = await pruneArchive(store, { maxAgeMs: 1 })
+    expect(await restoredState({ at: oldestAt }, 2)).toBe('converted')
+    await expect(fixture.restore({ at })).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+  })
+
   it('deletes the snapshot of a retired view, which only earlier states have', async () => {
     const { fixture, store, retire, settle, parts, restoredState } = await logWithView()
     const at = await fixture.timestamp()
