@@ -160,6 +160,19 @@ describe('the unsaved entries of a view', () => {
     await writing
   })
 
+  test('stay if its hold is corrupt, until its next save replaces that', async () => {
+    const { open, record, fileSystem } = setUp()
+    await record(5)
+    const path = `/log/consumers/${HOLD}`
+    fileSystem.place(path, Buffer.alloc(fileSystem.contents(path).length, 1))
+    const wal = await open()
+    await expect(wal.truncateBefore(6)).rejects.toMatchObject(REFUSAL)
+    expect((await wal.verify()).findings).toMatchObject([{ message: expect.stringContaining('Its view writes it') }])
+
+    expect(await firstValueFrom(counter(wal))).toBe(20)
+    expect((await wal.verify()).findings).toEqual([])
+  })
+
   test('stop a forced trim until the folder is moved away', async () => {
     const { record, moveFolder, fileSystem } = setUp()
     await record()
