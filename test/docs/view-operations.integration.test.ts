@@ -104,6 +104,21 @@ it('continues from a snapshot that is older than the log, without the entries in
   expect(await sell(0)).toBe(MANY + left)
 })
 
+it('rebuilds a lost view without the erased entries only after the commands that retire it', async () => {
+  {
+    await using wal = await openWal(`${cwd}/sales`, { encoding: json<Sale>() })
+    await wal.append(SALE, { key: 'ada' })
+    await wal.deleteKey('ada', { ...SALE, item: 'none' })
+  }
+  const views = ['largest-orders']
+  expect(await sell(5, { views })).toBe(6)
+  await shell('npx walrus-wal compact sales; rm sales/snapshots/largest-orders/*')
+
+  await expect(sell(0, { views })).rejects.toMatchObject({ code: 'WAL_ERASED' })
+  await follow('Retiring a view')
+  expect(await sell(0, { views })).toBe(5)
+})
+
 describe('undoing a bad deploy', () => {
   const heading = 'Undo a bad deploy'
   const [restoreGood, replaceView, restoreHistory, takeOver] = commandsOf(heading)
@@ -117,6 +132,14 @@ describe('undoing a bad deploy', () => {
 
     await shell(replaceView!)
     expect(await sell(MANY)).toBe(2 * MANY + 10)
+  })
+
+  it('also brings back a view whose log has no directory of snapshots left', async () => {
+    await sell(MANY)
+    await shell('npx walrus-wal backup sales good; rm -r sales/snapshots')
+
+    await shell(`set +e\n${replaceView}`)
+    expect(await sell(1)).toBe(MANY + 1)
   })
 
   it('recomputes the view from the archive, which then has the corrected state', async () => {
