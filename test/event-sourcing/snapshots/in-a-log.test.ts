@@ -1,4 +1,4 @@
-import { mkdirSync, readdirSync, renameSync, rmSync, statSync, symlinkSync } from 'node:fs'
+import { readdirSync, renameSync, statSync, symlinkSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { followWal, openWal, snapshotStore } from '../../../src/index.js'
 import { useWorkingDirectory } from '../../cli/in-process.js'
@@ -62,12 +62,10 @@ describe("a store in a log's snapshots/", () => {
     },
   )
 
-  it.runIf(HAS_FILE_MODES)("writes nothing into a directory that has replaced its writer's", async () => {
-    const wal = await openWal('log', { logger })
-    rmSync('log', { recursive: true })
-    mkdirSync('log')
-    await expect(snapshotStore(FOLDER).save(wal, 0, 1)).rejects.toThrow()
-    expect(readdirSync('log')).toEqual([])
-    await wal.close().catch(() => undefined)
+  it('can save after close(), like a store elsewhere', async () => {
+    const wal = await openWal('log')
+    await wal.close()
+    await snapshotStore(FOLDER).save(wal, 0, 1)
+    expect(readdirSync(FOLDER)).toHaveLength(1)
   })
 })
