@@ -131,6 +131,8 @@ export function installVirtualTime(): void {
   Object.assign(crypto, { randomBytes, randomUUID })
 
   // The thread pool would finish in real time.
+  crypto.webcrypto.subtle.digest = async (algorithm, bytes) =>
+    Uint8Array.from(crypto.hash(algorithm as string, bytes as Buffer, 'buffer')).buffer
   for (const name of ['deflateRaw', 'gunzip', 'gzip'] as const) {
     const value = (bytes: Buffer, ...rest: unknown[]) => {
       const done = rest.pop() as (error: unknown, result?: Buffer) => void

@@ -5,14 +5,20 @@
 // - A hold moves only to a durable snapshot, and the log keeps what the snapshots need.
 // - A view fails only for a cause that has occurred, and leaves no timer behind.
 // - Once the faults end, each view catches up and saves, and a full log resumes without waiting for the interval.
-import { followWal, json, openWal, type Wal, type WalFollower } from '../../../../src/index.js'
+// - A full disk postpones a save, and truncateBefore() never passes what a view has not saved.
+// - A backup and an archive restore each view exactly, or name it as lost. See copies.ts.
+import { followWal, health, json, openWal, type Wal, type WalFollower } from '../../../../src/index.js'
+import { succeeds } from '../../../../src/util/promises.js'
 import { fakeLogger } from '../../../helpers/fake-logger.js'
 import { Random } from '../random.js'
 import type { Application, Run, Scenario } from '../run.js'
 import { clock, MINUTE, productTimers, SECOND, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'
-import { DAMAGED, folderOf, LOG, snapshotFiles } from './files.js'
-import { History, type Payload } from './history.js'
+import { Archive } from './archive.js'
+import { backUpAndRestore, type Copy, CopyJudge } from './copies.js'
+import { DAMAGED, folderOf, LOG, readSnapshots, snapshotFiles } from './files.js'
+import type { Item, Payload } from './history.js'
+import { Model } from './model.js'
 import {
   type Action,
   type Appends,
@@ -23,6 +29,7 @@ import {
   type Plan,
   RARE_SAVES_MS,
   REQUIRED,
+  type SaveCause,
 } from './plan.js'
 import { View } from './view.js'
 
@@ -30,6 +37,8 @@ const POLL_MS = 20
 const PATIENCE_MS = 2 * MINUTE
 /** Long enough for the I/O that has begun to end. */
 const SETTLE_MS = SECOND
+/** By default, a view waits this long for each 100 kB of its state, and no less. */
+const SAVE_STEP_MS = 10 * SECOND
 
 export const scan: Application<Plan> = {
   weight: 2,
@@ -45,10 +54,13 @@ class Program {
   readonly #run: Run
   readonly #random: Random
   readonly #disk: Disk
-  readonly #history = new History()
-  readonly #revisions = new Map<string, number>()
-  /** The views whose newest snapshot a step has made unusable. Retention may have deleted what the older one needs. */
-  readonly #endangered = new Set<string>()
+  readonly #model = new Model()
+  readonly #history = this.#model.history
+  readonly #judge: CopyJudge
+  readonly #archive: Archive | undefined
+  #backup: { copy: Copy; last: Item | undefined } | undefined
+  /** The last index whose append has resolved in this process, unless it was truncated. */
+  #acknowledgedIndex = 0
   #wal!: Wal<Payload>
   #follower: WalFollower<Payload> | undefined
   #views: View[] = []
@@ -64,11 +76,16 @@ class Program {
     this.#run = run
     this.#random = new Random(scenario.seed)
     this.#disk = new Disk(scenario.seed, scenario.diskLatencyMs ?? 0)
+    this.#model.mayBeTrimmed = scenario.retention !== undefined
+    this.#judge = new CopyJudge(run, this.#model, scenario.views)
+    const names = scenario.views.map(({ name }) => name)
+    const context = { run, random: this.#random, history: this.#history }
+    this.#archive = scenario.archive && new Archive(scenario.archive, names, context)
   }
 
   async run(): Promise<void> {
     await this.#start()
-    const ending: Plan['steps'] = [{ do: 'restart', exit: 'crash' }, { do: 'heal' }]
+    const ending: Plan['steps'] = [{ do: 'restart', exit: 'crash' }, { do: 'heal' }, { do: 'restore', to: 'newest' }]
     for (const step of [...this.#plan.steps, ...ending]) {
       if (step.pauseMs !== undefined) await sleep(step.pauseMs)
       this.#run.trace(step, this.#describeLog())
@@ -85,12 +102,15 @@ class Program {
       case 'deleteKey':
         return this.#startWriting(() => this.#deleteKey(action.key))
       case 'rotate':
-        // A full or closing log refuses it.
-        return void this.#wal.rotate().catch(() => {})
+        return void this.#rotates()
       case 'compact':
         return this.#compact()
       case 'truncateAfter':
         return this.#truncateAfter(action.batches)
+      case 'truncateBefore':
+        return this.#truncateBefore(action.batches, action.keepHeld)
+      case 'timeSave':
+        return this.#timeSave(this.#view(action.view), action.after)
       case 'subscribe':
         return void this.#view(action.view).subscribe(action.style)
       case 'unsubscribe':
@@ -109,6 +129,19 @@ class Program {
         return this.#restart('close', () => this.#changeRevision(action.view))
       case 'damageSnapshot':
         return this.#restart('close', () => this.#damageSnapshot(action.view))
+      case 'loseSnapshots':
+        return this.#restart('close', () => this.#loseSnapshots(action.view))
+      case 'backup':
+        return this.#backUp(action.by)
+      case 'outage':
+        return this.#archive?.startOutage(action.of, action.forMs)
+      case 'prune':
+        return this.#archive?.prune(action.keepMs)
+      case 'restore':
+        if (this.#archive) await this.#judge.judge(await this.#archive.restore(action.to))
+        return
+      case 'loseMachine':
+        return this.#loseMachine()
       case 'restart':
         return this.#restart(action.exit)
       case 'heal':
@@ -130,25 +163,18 @@ class Program {
       segmentMaxBytes: 32 * 1024,
     })
     this.#history.cutAfter(this.#wal.lastIndex)
+    this.#acknowledgedIndex = 0
     this.#isWriting = false
+    await this.#archive?.ship(this.#wal, fileSystem)
     if (views.some(view => view.isOnFollower))
       this.#follower = await followWal(LOG, { ...common, pollIntervalMs: POLL_MS })
 
-    this.#views = views.map(plan => {
-      const log = plan.isOnFollower ? this.#follower! : this.#wal
-      const revision = this.#revisions.get(plan.name) ?? 0
-      return new View(plan, {
-        run: this.#run,
-        history: this.#history,
-        fileSystem,
-        log,
-        writer: this.#wal,
-        logLines,
-        revision,
-      })
-    })
+    const hasRetention = retention !== undefined
+    const context = { run: this.#run, model: this.#model, fileSystem, writer: this.#wal, logLines, hasRetention }
+    this.#views = views.map(
+      plan => new View(plan, { ...context, log: plan.isOnFollower ? this.#follower! : this.#wal }),
+    )
     for (const view of this.#views) {
-      if (this.#endangered.has(view.plan.name)) view.expectedErrors.add('WAL_TRUNCATED')
       if (view.plan.queriesAtCommit) this.#wal.on('commit', () => view.subscribe('query'))
       if (view.plan.atStart) view.subscribe(view.plan.atStart)
     }
@@ -168,6 +194,7 @@ class Program {
     for (const view of this.#views) view.expectedErrors.add('WAL_CLOSED')
     // close() rejects if the log has failed, or a full disk has kept it from storing something.
     await Promise.allSettled([this.#wal.close(), this.#follower?.close()])
+    await this.#until('shipper-ends', () => !this.#archive?.isShipping)
     await this.#until('subscriptions-end', () => !this.#views.some(view => view.hasSubscribers))
   }
 
@@ -202,6 +229,7 @@ class Program {
         return { key: payload.key, data: { ...payload, padding } }
       })
       await this.#wal.appendEntries(batch)
+      this.#acknowledgedIndex = this.#history.last.index
     }
   }
 
@@ -212,11 +240,46 @@ class Program {
   async #compact(): Promise<void> {
     await this.#heal()
     this.#compactedIndex = this.#history.last.index
+    this.#model.mayBeErased = this.#history.hasDeletions
+    if (this.#model.mayBeErased) for (const { plan } of this.#views) this.#archive?.endanger(plan.name)
     await this.#wal.compact()
   }
 
+  get #isDiskFull(): boolean {
+    return clock.now <= this.#disk.fullUntil
+  }
+
+  get #canTruncate(): boolean {
+    return !this.#isWriting && this.#wal.status === 'open' && !this.#isDiskFull
+  }
+
+  /** Without `keepHeld`, the call would leave a gap in an archive. */
+  async #truncateBefore(batches: number, keepHeld = this.#archive !== undefined): Promise<void> {
+    if (!this.#canTruncate) return
+    const { firstIndex } = this.#wal
+    const lastDeleted = this.#history.indexBefore(batches, firstIndex - 1)
+    const mayRefuse = this.#writerViews.some(view => view.releasedIndex < lastDeleted || view.expectedErrors.size > 0)
+    this.#model.mayBeTrimmed = true
+    for (const { plan } of this.#views) if (plan.isOnFollower) this.#endanger(plan.name)
+    try {
+      await this.#wal.truncateBefore(lastDeleted + 1, { keepHeld })
+      if (!keepHeld && this.#wal.firstIndex <= lastDeleted) this.#run.alarm('scan:truncation-incomplete')
+    } catch (error) {
+      const { code, message } = Object(error)
+      const isExplained = code === 'WAL_UNSUPPORTED' ? mayRefuse && !keepHeld : code === 'WAL_IO' && this.#mayFailIo
+      if (!isExplained) this.#run.alarm('scan:truncation-refused', message)
+    }
+
+    const durable = this.#disk.fileSystem.crashImage({ seed: 0 })
+    for (const { plan } of this.#writerViews) {
+      const savedIndex = snapshotFiles(durable, folderOf(plan)).at(-1)?.index ?? 0
+      if (savedIndex + 1 < this.#wal.firstIndex && !this.#model.endangered.has(plan.name))
+        this.#run.alarm('scan:truncation-passes-view', `${plan.name} has saved ${savedIndex}: ${this.#describeLog()}`)
+    }
+  }
+
   async #truncateAfter(batches: number): Promise<void> {
-    if (this.#isWriting || this.#wal.status !== 'open' || clock.now <= this.#disk.fullUntil) return
+    if (!this.#canTruncate) return
     const index = this.#history.indexBefore(batches, Math.max(this.#wal.firstIndex - 1, this.#compactedIndex))
     for (const view of this.#views) {
       view.expectedErrors.add('WAL_TRUNCATED')
@@ -226,13 +289,89 @@ class Program {
     try {
       await this.#wal.truncateAfter(index)
       this.#history.cutAfter(index)
+      this.#archive?.cutAfter(index)
+      this.#acknowledgedIndex = index
     } catch (error) {
       if (Object(error).code !== 'WAL_INDEX_OUT_OF_RANGE') throw error // Otherwise retention came first.
     }
     for (const view of this.#views) if (!view.plan.isOnFollower) view.truncatingAfter = Infinity
   }
 
+  /** Measures the default interval, from one save to the next. */
+  async #timeSave(view: View, cause: SaveCause): Promise<void> {
+    const append = () => this.#append({ batches: 1, entries: 1, bytes: 0 })
+    const intervalMs = SAVE_STEP_MS * Math.max(1, (view.plan.ballastBytes ?? 0) / 100_000)
+    await this.#heal()
+    await append()
+    // In a new segment, the next entry causes no rotation.
+    if (!(await this.#rotates())) return
+    await this.#until('view-saves', () => view.isSavedOnlyAt(this.#history.last), 3 * intervalMs)
+
+    const dueAt = clock.now + (cause === 'append' ? intervalMs : SAVE_STEP_MS)
+    await (cause === 'deleteKey' ? this.#deleteKey('a') : append())
+    if (cause === 'rotate' && !(await this.#rotates())) return
+    while (view.releasedIndex < this.#history.last.index) {
+      if (clock.now > dueAt + SETTLE_MS) return this.#run.alarm('scan:saves-too-late', `after ${cause}`)
+      const report = health(this.#wal)
+      if (!report.ok) return this.#run.alarm('scan:unhealthy-between-saves', JSON.stringify(report))
+      await sleep(SETTLE_MS / 2)
+    }
+    if (cause === 'append' && clock.now < dueAt - SETTLE_MS) this.#run.alarm('scan:saves-too-often')
+  }
+
+  /** A full or closing log refuses it. */
+  #rotates(): Promise<boolean> {
+    return succeeds(this.#wal.rotate())
+  }
+
+  // ---- copies
+
+  /** Writes, saves and retention go on meanwhile. */
+  async #backUp(by: 'writer' | 'command'): Promise<void> {
+    if (this.#isDiskFull) return
+    const minIndex = this.#acknowledgedIndex
+    const atRisk = this.#views.filter(
+      view => this.#model.endangered.has(view.plan.name) || view.expectedErrors.has('WAL_IO'),
+    )
+    const unprotected = new Set(atRisk.map(({ plan }) => plan.name))
+    const restored = await backUpAndRestore(this.#wal, this.#disk.fileSystem, by).catch(error => {
+      if (error.code !== 'WAL_IO' || !this.#mayFailIo) throw error
+    })
+    if (restored === undefined) return
+    const copy: Copy = { source: 'backup', ...restored, unprotected, minIndex }
+    this.#backup = { copy, last: await this.#judge.judge(copy) }
+  }
+
+  /** The program goes on from the archive, or else from the latest backup. If there is none, it keeps its disk. */
+  async #loseMachine(): Promise<void> {
+    await this.#stop('crash')
+    if (this.#archive) {
+      // The model cannot follow a copy that does not tell which entry was its last.
+      const last = await this.#judge.judge(await this.#archive.restore('newest'))
+      if (last) this.#moveTo(await this.#archive.restore('promote'), last)
+    } else if (this.#backup?.last) this.#moveTo(this.#backup.copy, this.#backup.last)
+    await this.#start()
+  }
+
+  #moveTo(copy: Copy, last: Item): void {
+    this.#disk.replace(copy.fileSystem.crashImage({ seed: 0 }))
+    this.#history.returnTo(last)
+    this.#compactedIndex = this.#model.mayBeErased ? last.index : 0
+    for (const view of this.#views) {
+      const { name, isOnFollower } = view.plan
+      if (isOnFollower || copy.unprotected.has(name) || !this.#hasRevision(copy, view)) this.#endanger(name)
+    }
+  }
+
+  #hasRevision({ fileSystem }: Copy, { plan }: View): boolean {
+    return readSnapshots(fileSystem, folderOf(plan)).at(-1)?.revision === this.#model.revisionOf(plan.name)
+  }
+
   // ---- faults
+
+  get #mayFailIo(): boolean {
+    return this.#views.some(view => view.expectedErrors.has('WAL_IO'))
+  }
 
   /** Fails one operation on the view's snapshots, or on the checkpoint of its hold. */
   #failSave(name: string, nth: number): void {
@@ -253,13 +392,12 @@ class Program {
       await this.#wal.sync()
     })
     if (this.#wal.status !== 'failed') return
-    const ofWriter = this.#views.filter(view => !view.plan.isOnFollower)
-    await this.#until('failure-is-reported', () => !ofWriter.some(view => view.hasSubscribers))
+    await this.#until('failure-is-reported', () => !this.#writerViews.some(view => view.hasSubscribers))
     await this.#restart('close')
   }
 
   #changeRevision(name: string): void {
-    this.#revisions.set(name, (this.#revisions.get(name) ?? 0) + 1)
+    this.#model.revisions.set(name, this.#model.revisionOf(name) + 1)
     this.#endanger(name)
   }
 
@@ -271,8 +409,17 @@ class Program {
     this.#endanger(name)
   }
 
+  #loseSnapshots(name: string): void {
+    const { fileSystem } = this.#disk
+    const folder = folderOf(this.#view(name).plan)
+    if (snapshotFiles(fileSystem, folder).length === 0) return
+    fileSystem.remove(folder)
+    this.#endanger(name)
+  }
+
   #endanger(name: string): void {
-    if (this.#plan.retention) this.#endangered.add(name)
+    this.#model.endangered.add(name)
+    if (!this.#view(name).plan.isOnFollower) this.#archive?.endanger(name)
   }
 
   // ---- healing
@@ -280,6 +427,7 @@ class Program {
   /** Ends the faults. Every view must then reach the end of the log, and no error is expected any more. */
   async #heal(): Promise<void> {
     this.#healings++
+    this.#archive?.endOutages('requests', 'answers')
     for (const view of this.#views) view.entriesUntilError = Infinity
     await sleep(Math.max(0, this.#disk.fullUntil - clock.now) + SETTLE_MS)
     for (const view of this.#views) await this.#revive(view)
@@ -289,17 +437,20 @@ class Program {
     const { last } = this.#history
     for (const view of this.#views) {
       await this.#until('view-catches-up', () => view.emitted === last)
-      if (view.plan.saveIntervalMs < RARE_SAVES_MS) await this.#until('view-saves', () => view.isSavedOnlyAt(last))
+      const { saveIntervalMs = Infinity } = view.plan
+      if (saveIntervalMs < RARE_SAVES_MS) await this.#until('view-saves', () => view.isSavedOnlyAt(last))
     }
-    if (!this.#plan.retention && this.#wal.firstIndex > 1) this.#run.alarm('scan:entries-deleted', this.#describeLog())
+    await this.#archive?.shipEntries()
+    await this.#archive?.shipViews(copy => this.#writerViews.every(view => this.#hasRevision(copy, view)))
+    if (!this.#model.mayBeTrimmed && this.#wal.firstIndex > 1)
+      this.#run.alarm('scan:entries-deleted', this.#describeLog())
   }
 
-  /** Gives the view a subscriber. If it has rightly lost its state, the model stands in for a backup. */
+  /** Gives the view a subscriber, and its state if it has rightly lost that. */
   async #revive(view: View): Promise<void> {
-    if (this.#endangered.delete(view.plan.name) && !(await this.#answers(view))) {
-      const { index, id, hashes } = this.#history.at(this.#wal.committedIndex)!
-      await view.snapshots.save(this.#wal, index, { id, hashes })
-    }
+    const { endangered } = this.#model
+    if (endangered.has(view.plan.name) && !(await this.#answers(view))) await view.recover()
+    endangered.delete(view.plan.name)
     view.expectedErrors.clear()
     view.truncatingAfter = Infinity
     view.subscribe('plain')
@@ -313,12 +464,16 @@ class Program {
     return view.emitted !== undefined
   }
 
-  async #until(what: string, condition: () => boolean): Promise<void> {
-    const deadline = clock.now + PATIENCE_MS
+  async #until(what: string, condition: () => boolean, patienceMs = PATIENCE_MS): Promise<void> {
+    const deadline = clock.now + patienceMs
     while (!condition() && this.#run.alarms.size === 0) {
       if (clock.now > deadline) this.#run.alarm(`scan:never:${what}`, this.#describeLog())
       await sleep(POLL_MS)
     }
+  }
+
+  get #writerViews(): View[] {
+    return this.#views.filter(view => !view.plan.isOnFollower)
   }
 
   #view(name: string): View {

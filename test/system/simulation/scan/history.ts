@@ -1,4 +1,4 @@
-import type { Key } from './plan.js'
+import { KEYS, type Key } from './plan.js'
 
 export interface Payload {
   /** Unlike an index, it is never reused. */
@@ -7,29 +7,47 @@ export interface Payload {
   isDeletion: boolean
 }
 
-export type Hashes = Partial<Record<Key, number>>
-
-export interface State {
+interface Totals {
   /** The id of the last entry that was applied. */
   id: number
-  hashes: Hashes
+  /** A hash depends on the order, so a skipped, repeated or foreign entry changes it. */
+  hashes: Partial<Record<Key, number>>
+  /** Includes the entries of deleted keys, so a replay of a compacted log cannot reproduce it. */
+  count: number
 }
 
-/** An entry, and the state that a view must have after it. */
-export interface Item extends State {
+export interface State extends Totals {
+  /** Whether the view was rightly built without the erased entries. */
+  mayLackErased: boolean
+  ballast: string
+}
+
+/** An entry, and the totals that a view must have after it. */
+export interface Item extends Totals {
   index: number
   endsBatch: boolean
+  previous?: Item
 }
 
-/** A hash depends on the order, so a skipped, repeated or foreign entry changes it. */
-export function addToHashes(hashes: Hashes, { id, key, isDeletion }: Payload): void {
-  if (isDeletion) delete hashes[key]
-  else hashes[key] = (Math.imul(hashes[key] ?? 7, 31) + id) | 0
+/** Changes everything but the id, in place. `firstVersion` stands in for a deletion that compact() has erased. */
+export function apply<T extends Totals>(totals: T, { id, key, isDeletion }: Payload, firstVersion?: number): T {
+  const { hashes } = totals
+  if (isDeletion || firstVersion !== undefined) delete hashes[key]
+  if (!isDeletion) hashes[key] = (Math.imul(hashes[key] ?? 7, 31) + id) | 0
+  totals.count++
+  return totals
 }
 
-/** The model: everything that was appended, including what a truncation or a crash has removed since. */
+export function differences(state: State, item: Item): string[] {
+  const wrong = KEYS.filter(key => state.hashes[key] !== item.hashes[key]).map(key => `key ${key}`)
+  const isCountRight = state.mayLackErased ? state.count <= item.count : state.count === item.count
+  return isCountRight ? wrong : [...wrong, `a count of ${state.count}`]
+}
+
+/** Everything that was appended, including what a truncation or a crash has removed since. */
 export class History {
-  readonly #byId: Item[] = [{ id: 0, index: 0, hashes: {}, endsBatch: true }]
+  hasDeletions = false
+  readonly #byId: Item[] = [{ id: 0, index: 0, hashes: {}, count: 0, endsBatch: true }]
   readonly #byIndex = [...this.#byId]
 
   get last(): Item {
@@ -40,15 +58,16 @@ export class History {
     return this.#byIndex[index]
   }
 
-  itemOf({ id }: State): Item {
+  itemOf({ id }: { id: number }): Item {
     return this.#byId[id]!
   }
 
   add(key: Key, { endsBatch = true, isDeletion = false }): Payload {
     const payload = { id: this.#byId.length, key, isDeletion }
-    const hashes = { ...this.last.hashes }
-    addToHashes(hashes, payload)
-    const item = { id: payload.id, index: this.last.index + 1, hashes, endsBatch }
+    const previous = this.last
+    const { index, hashes, count } = previous
+    const item = apply({ id: payload.id, index: index + 1, hashes: { ...hashes }, count, endsBatch, previous }, payload)
+    this.hasDeletions ||= isDeletion
     this.#byId.push(item)
     this.#byIndex.push(item)
     return payload
@@ -56,6 +75,12 @@ export class History {
 
   cutAfter(index: number): void {
     this.#byIndex.splice(index + 1)
+  }
+
+  /** A restore can bring back entries that were truncated. */
+  returnTo(last: Item): void {
+    this.cutAfter(last.index)
+    for (let item = last; item.previous !== undefined; item = item.previous) this.#byIndex[item.index] = item
   }
 
   /** The end of an earlier batch, at or after `lowest`. */

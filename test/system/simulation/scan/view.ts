@@ -14,7 +14,6 @@ import { isClosing } from '../../../../src/core/status.js'
 import type { SimulatedFileSystem } from '../../../../src/extensions/testing/index.js'
 import {
   type Entry,
-  type SnapshotStore,
   snapshotStore,
   type Wal,
   type WalConsumer,
@@ -28,8 +27,9 @@ import { allows } from '../exceptions.js'
 import { type Run, withoutValues } from '../run.js'
 import { after, clock } from '../time.js'
 import { FOLLOWER_VIEWS, folderOf, holdOf, readSnapshots, snapshotFiles } from './files.js'
-import { addToHashes, type History, type Item, type Payload, type State } from './history.js'
-import { KEYS, type Style, type ViewPlan } from './plan.js'
+import { apply, differences, type Item, type Payload, type State } from './history.js'
+import type { Model } from './model.js'
+import type { Style, ViewPlan } from './plan.js'
 
 const EVOLVE_ERROR = new Error('evolve has failed as planned')
 
@@ -44,18 +44,17 @@ const OPERATORS: Record<Style, MonoTypeOperatorFunction<State>> = {
 
 interface Context {
   run: Run
-  history: History
+  model: Model
   fileSystem: SimulatedFileSystem
   log: Wal<Payload> | WalFollower<Payload>
   writer: Wal<Payload>
   logLines: readonly Line[]
-  revision: number
+  hasRetention: boolean
 }
 
 /** One call of scanLog() in one process. It checks each state, save, move of the hold and error. */
 export class View {
   readonly plan: ViewPlan
-  readonly snapshots: SnapshotStore<State>
   /** The errors whose cause has occurred. */
   readonly expectedErrors = new Set<WalErrorCode>()
   /** The latest state that a subscriber has received. */
@@ -64,6 +63,8 @@ export class View {
   entriesUntilError = Infinity
   /** Beyond this index, the view's log may differ from the model, because only one of them has been truncated yet. */
   truncatingAfter = Infinity
+  /** Where the hold is known to be, because its last move in this process has resolved. Otherwise 0. */
+  releasedIndex = 0
   readonly #context: Context
   readonly #states: Observable<State>
   readonly #subscriptions: Subscription[] = []
@@ -74,15 +75,15 @@ export class View {
   #entriesInTurn = 0
 
   constructor(plan: ViewPlan, context: Context) {
-    const { fileSystem, revision, log, writer, history } = context
+    const { fileSystem, log, writer, model } = context
+    const revision = model.revisionOf(plan.name)
     this.plan = plan
     this.#context = context
-    this.#lastAtOpen = history.at(log.committedIndex)!
-    this.snapshots = snapshotStore<State>(folderOf(plan), { fileSystem, revision })
+    this.#lastAtOpen = model.history.at(log.committedIndex)!
     this.#watchHold()
     const hold = plan.isOnFollower ? writer.consumer(plan.name) : undefined
     const states = scanLog<Payload, State>(log, plan.name, {
-      initial: () => ({ id: 0, hashes: {} }),
+      initial: () => model.initialState(plan, revision, fileSystem),
       evolve: (state, _, entry) => this.#evolve(state, entry),
       revision,
       saveIntervalMs: plan.saveIntervalMs,
@@ -93,6 +94,13 @@ export class View {
 
   get hasSubscribers(): boolean {
     return this.#subscriptions.some(({ closed }) => !closed)
+  }
+
+  /** Gives a lost view its state back. The model stands in for another source. */
+  async recover(): Promise<void> {
+    const { fileSystem, model, writer } = this.#context
+    const store = snapshotStore<State>(folderOf(this.plan), { fileSystem, revision: model.revisionOf(this.plan.name) })
+    await store.save(writer, writer.committedIndex, model.stateAt(this.plan, writer.committedIndex))
   }
 
   /** An older snapshot could have the data of a deleted key. */
@@ -120,8 +128,7 @@ export class View {
     this.#compute()
 
     const state = this.plan.changesInPlace ? previous : { ...previous, hashes: { ...previous.hashes } }
-    if (firstVersion !== undefined) delete state.hashes[data.key]
-    addToHashes(state.hashes, data)
+    apply(state, data, firstVersion)
     // The hashes do not match the id yet, so any later use of this state raises an alarm.
     if (--this.entriesUntilError === 0) throw EVOLVE_ERROR
     state.id = data.id
@@ -138,9 +145,9 @@ export class View {
   }
 
   #watchSubscription(): MonoTypeOperatorFunction<State> {
-    const { log, history } = this.#context
+    const { log, model } = this.#context
     const wasOpen = !isClosing(log)
-    let earliest = history.at(Math.min(log.committedIndex, this.truncatingAfter))!
+    let earliest = model.history.at(Math.min(log.committedIndex, this.truncatingAfter))!
     let hasState = false
     return tap({
       next: state => {
@@ -153,7 +160,7 @@ export class View {
         hasState = true
         void this.#checkAfterAwait(state)
       },
-      error: error => this.#checkError(error),
+      error: error => this.#checkError(error, hasState),
       complete: () => {
         if (!isClosing(log)) this.#alarm('completes-on-open-log')
         if (wasOpen && !hasState) this.#alarm('completes-without-state')
@@ -174,27 +181,35 @@ export class View {
       if (name !== holdOf(this.plan)) return handle
       this.#hold ??= handle
       const seek = handle.seek.bind(handle)
-      handle.seek = to => {
-        this.#checkMove((to as { position: string }).position)
-        return seek(to)
+      handle.seek = async to => {
+        const index = this.#checkMove((to as { position: string }).position)
+        this.releasedIndex = 0
+        await seek(to)
+        this.releasedIndex = index
       }
       return handle
     }
   }
 
-  #checkMove(position: string): void {
+  /** Returns the index of the snapshot at that position. */
+  #checkMove(position: string): number {
     const { fileSystem } = this.#context
     const folder = folderOf(this.plan)
     const snapshot = readSnapshots(fileSystem, folder).findLast(stored => stored.position === position)
-    if (snapshot === undefined) return void this.#alarm('hold-passes-snapshot', `none is at ${position}`)
+    if (snapshot === undefined) {
+      // A rebuild takes back every entry before it saves its initial state.
+      if (!position.startsWith('0-')) this.#alarm('hold-passes-snapshot', `none is at ${position}`)
+      return 0
+    }
 
     const { index, path, state } = snapshot
     const item = this.#checkState('saved', state)
     if (index !== item.index) this.#alarm('saved-at-wrong-index', `${index} instead of ${item.index}`)
     this.#saved.add(item)
-    if (index <= this.#holdIndex) return
+    if (index <= this.#holdIndex) return index
     const durable = snapshotFiles(fileSystem.crashImage({ seed: 0 }), folder)
     if (!durable.some(file => file.path === path)) this.#alarm('hold-passes-snapshot', `${path} is not durable`)
+    return index
   }
 
   #wasUnreadable(file: string): boolean {
@@ -202,15 +217,15 @@ export class View {
   }
 
   #isInLog(item: Item): boolean {
-    return item.index <= this.truncatingAfter && this.#context.history.at(item.index) === item
+    return item.index <= this.truncatingAfter && this.#context.model.history.at(item.index) === item
   }
 
   #checkState(use: 'emitted' | 'saved', state: State): Item {
-    const { history, run } = this.#context
-    const item = history.itemOf(state)
+    const { model, run } = this.#context
+    const item = model.history.itemOf(state)
     run.trace(this.plan.name, use, item.index)
-    const wrongKeys = KEYS.filter(key => state.hashes[key] !== item.hashes[key])
-    if (wrongKeys.length > 0) this.#alarm(`wrong-state:${use}`, `index ${item.index}, keys ${wrongKeys}`)
+    const wrong = differences(state, item)
+    if (wrong.length > 0) this.#alarm(`wrong-state:${use}`, `index ${item.index}: ${wrong}`)
     if (!item.endsBatch) this.#alarm(`half-batch:${use}`, `index ${item.index}`)
     return item
   }
@@ -224,16 +239,24 @@ export class View {
 
   /** A program that closes the log after its first state must have released what the earlier ones wrote. */
   #checkFirstSave(): void {
-    if (isClosing(this.#context.log) || !this.#isInLog(this.#lastAtOpen) || this.expectedErrors.has('WAL_NO_SPACE'))
-      return
+    if (isClosing(this.#context.log) || !this.#isInLog(this.#lastAtOpen)) return
+    if (this.expectedErrors.has('WAL_NO_SPACE') && this.#mayStartUnsaved) return
     if (this.#holdIndex < this.#lastAtOpen.index) this.#alarm('state-before-hold', `hold at ${this.#holdIndex}`)
   }
 
-  #checkError(error: unknown): void {
+  get #mayStartUnsaved(): boolean {
+    return this.#context.hasRetention || this.plan.isOnFollower === true
+  }
+
+  #checkError(error: unknown, wasRunning: boolean): void {
+    const { model } = this.#context
     if (this.#context.fileSystem.crashed) return
     const { code, message } = Object(error)
     this.#context.run.trace(this.plan.name, 'fails:', code, message)
-    if (error === EVOLVE_ERROR || this.expectedErrors.has(code)) return
+    const hasSnapshot = this.#saved.size > 0 && !model.endangered.has(this.plan.name)
+    if (code === 'WAL_NO_SPACE' && (wasRunning || (hasSnapshot && this.#mayStartUnsaved)))
+      this.#alarm('save-not-postponed', message)
+    if (error === EVOLVE_ERROR || model.explainsLoss(this.plan.name, code) || this.expectedErrors.has(code)) return
     this.#alarm(`error:${code ?? withoutValues(message)}`, message)
   }
 

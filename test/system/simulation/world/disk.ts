@@ -47,6 +47,11 @@ export class Disk {
     replaceFeedScheduler()
   }
 
+  /** Moves to another machine. Call it after `crash()`. */
+  replace(fileSystem: SimulatedFileSystem): void {
+    this.fileSystem = this.#mount(fileSystem)
+  }
+
   fill(freeBytes: number, until: number): void {
     this.firstFullAt = Math.min(this.firstFullAt, clock.now)
     this.fullUntil = Math.max(this.fullUntil, until)

@@ -1,0 +1,129 @@
+// Judges a restored log by starting its views. The rules:
+//
+// - A view that `lostViews` does not name starts, and has exactly the state that the model has for the last entry.
+// - `lostViews` names a view only if a step has endangered it.
+import { firstValueFrom } from 'rxjs'
+import { backupWal } from '../../../../src/extensions/admin/index.js'
+import type { SimulatedFileSystem } from '../../../../src/extensions/testing/index.js'
+import { json, openWal, type Wal, type WalOptions } from '../../../../src/index.js'
+import { scanLog } from '../../../../src/rxjs.js'
+import { fakeLogger } from '../../../helpers/fake-logger.js'
+import type { Run } from '../run.js'
+import { FOLLOWER_VIEWS, folderOf, LOG, list, readSnapshots } from './files.js'
+import { apply, differences, type Item, type Payload, type State } from './history.js'
+import type { Model } from './model.js'
+import type { ViewPlan } from './plan.js'
+
+const BACKUP = '/backup'
+
+/** The disk of a new machine, with a restored log. */
+export interface Copy {
+  source: 'backup' | 'archive'
+  fileSystem: SimulatedFileSystem
+  lostViews: readonly string[]
+  /** The views that the model does not require of this copy. */
+  unprotected: ReadonlySet<string>
+  /** The copy must reach this index. */
+  minIndex: number
+}
+
+/** Backs up a running log, cuts the power, and restores the backup on a disk that has nothing else. */
+export async function backUpAndRestore(wal: Wal<Payload>, disk: SimulatedFileSystem, by: 'writer' | 'command') {
+  const backup = await (by === 'writer' ? wal.backup(BACKUP) : backupWal(LOG, BACKUP, { fileSystem: disk }))
+  const fileSystem = disk.crashImage({ seed: 0 })
+  disk.remove(BACKUP)
+
+  fileSystem.remove(LOG)
+  if (list(fileSystem, FOLLOWER_VIEWS).length > 0) fileSystem.remove(FOLLOWER_VIEWS)
+  const restore = await backupWal(BACKUP, LOG, { fileSystem })
+  fileSystem.remove(BACKUP)
+  // A loss counts as reported only if both steps name it.
+  const lostViews = backup.lostViews.filter(name => restore.lostViews.includes(name))
+  return { fileSystem, lostViews }
+}
+
+export class CopyJudge {
+  readonly #run: Run
+  readonly #model: Model
+  readonly #views: ViewPlan[]
+
+  constructor(run: Run, model: Model, views: ViewPlan[]) {
+    this.#run = run
+    this.#model = model
+    this.#views = views.filter(view => !view.isOnFollower)
+  }
+
+  /** Leaves the copy unchanged. Resolves to its last entry, unless neither the log nor a view has that any more. */
+  async judge(copy: Copy): Promise<Item | undefined> {
+    const { history } = this.#model
+    const alarm = (name: string, detail: string) => this.#run.alarm(`scan:${copy.source}:${name}`, detail)
+    const { lastIndex, lastEntry } = await readEnd(copy)
+    let last = lastEntry && history.itemOf(lastEntry)
+    this.#run.trace('restored up to', lastIndex, 'from the', copy.source, 'and lost', copy.lostViews)
+    if (lastIndex < copy.minIndex) alarm('lacks-entries', `it ends at ${lastIndex}, before ${copy.minIndex}`)
+
+    for (const view of this.#views) {
+      const { name } = view
+      if (copy.lostViews.includes(name)) {
+        if (!copy.unprotected.has(name)) alarm('view-lost', name)
+        continue
+      }
+      const state = await this.#query(copy, view)
+      if (state instanceof Error) {
+        alarm('loss-not-reported', `${name}: ${state.message}`)
+        continue
+      }
+      last ??= history.itemOf(state)
+      const wrong = last.index === lastIndex ? differences(state, last) : ['index']
+      if (wrong.length > 0) alarm('wrong-state', `${name} at index ${lastIndex}: ${wrong}`)
+    }
+    return last
+  }
+
+  async #query(copy: Copy, view: ViewPlan): Promise<State | Error> {
+    const current = this.#model.revisionOf(view.name)
+    if (!copy.unprotected.has(view.name))
+      return this.#start(copy, view, current, { deleteConsumed: true, holdForConsumers: [view.name] })
+
+    // The copy may be from before a change of the revision, and then needs the program of that time.
+    const stored = readSnapshots(copy.fileSystem, folderOf(view)).map(({ revision }) => revision)
+    const [first = current, ...others] = new Set(stored)
+    let result = await this.#start(copy, view, first)
+    for (const revision of others) if (result instanceof Error) result = await this.#start(copy, view, revision)
+    return result
+  }
+
+  async #start(copy: Copy, view: ViewPlan, revision: number, retention?: WalOptions['retention']) {
+    const wal = await open(copy, retention)
+    // Retention goes first, and deletes whatever the restored holds allow.
+    if (retention) await wal.rotate()
+    const states = scanLog<Payload, State>(wal, view.name, {
+      initial: () => this.#model.initialState(view, revision, copy.fileSystem),
+      evolve: (state, data, { firstVersion }) => ({ ...apply(state, data, firstVersion), id: data.id }),
+      revision,
+    })
+    const result = await firstValueFrom(states).catch((error: Error) => error)
+    await wal.close()
+    return result
+  }
+}
+
+function open(copy: Copy, retention?: WalOptions['retention']): Promise<Wal<Payload>> {
+  const fileSystem = copy.fileSystem.crashImage({ seed: 0 })
+  return openWal(LOG, {
+    encoding: json<Payload>(),
+    fileSystem,
+    logger: fakeLogger().logger,
+    reserveBytes: 0,
+    retention,
+  })
+}
+
+async function readEnd(copy: Copy): Promise<{ lastIndex: number; lastEntry: Payload | undefined }> {
+  const wal = await open(copy)
+  const { firstIndex, lastIndex } = wal
+  let lastEntry: Payload | undefined
+  for await (const { data } of wal.replay({ from: Math.max(firstIndex, lastIndex) })) lastEntry = data
+  await wal.close()
+  return { lastIndex, lastEntry }
+}
