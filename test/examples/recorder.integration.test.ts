@@ -202,7 +202,7 @@ describe('the recorder, on a year of weather', () => {
   it('ends with the error of a projection that fails while the log is full', async () => {
     const failAtPause = "new Promise((_, reject) => wal.on('pause', () => reject(Error('no ' + 'view'))))"
     const breakHold = `Object.getPrototypeOf(wal.consumer('walrus.view.daily')).seek = () => ${failAtPause}`
-    await new Recorder(year, ['const projection', `${breakHold}\nconst projection`]).expectError('no view')
+    await new Recorder(year, ['await Promise.race', `${breakHold}\nawait Promise.race`]).expectError('no view')
   })
 })
 

@@ -32,11 +32,14 @@ export async function recover(fs: SimulatedFileSystem, directory = '/log'): Prom
 
 export const forgetRecoveries = () => cache.clear()
 
+const FOLDER = /\/(consumers|snapshots|snapshots\/[^/]+)$/
+
 export function filesIn(fs: SimulatedFileSystem, directory: string): string[] {
   return fs
     .listSync(directory)
     .filter(name => !/^(lock|lock-owner|reserve)$/i.test(name))
-    .flatMap(name => (name === 'consumers' ? filesIn(fs, `${directory}/${name}`) : `${directory}/${name}`))
+    .map(name => `${directory}/${name}`)
+    .flatMap(path => (FOLDER.test(path) ? filesIn(fs, path) : path))
 }
 
 async function read(fs: SimulatedFileSystem, directory: string): Promise<Recovered> {

@@ -67,6 +67,8 @@ export class Scene {
   readonly atRest: (() => unknown)[] = []
   /** The appends before the state and after its end are ordinary ones, and not worth a copy of the disk. */
   isOverlapping = false
+  /** Set once a scanLog() view exists, which may refuse truncateBefore(). */
+  hasView = false
   hasShipper = false
   hasFailed = false
   hasLostLock = false
@@ -233,6 +235,7 @@ export class Scene {
   truncateBefore(index: number): Promise<boolean> {
     const { wal, oracle } = this
     this.release(index)
+    if (this.hasView) this.causes.add('WAL_UNSUPPORTED')
     const call = async () => {
       await wal.truncateBefore(index)
       check(wal.firstIndex >= index, 'resolved before firstIndex had moved')
