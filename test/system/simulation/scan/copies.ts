@@ -2,14 +2,15 @@
 //
 // - A view that `lostViews` does not name starts, and has exactly the state that the model has for the last entry.
 // - `lostViews` names a view only if a step has endangered it.
+// - The hold of any other view is not ahead of its snapshot, or retention could delete what it must replay.
 import { firstValueFrom } from 'rxjs'
 import { backupWal } from '../../../../src/extensions/admin/index.js'
 import type { SimulatedFileSystem } from '../../../../src/extensions/testing/index.js'
-import { json, openWal, type Wal, type WalOptions } from '../../../../src/index.js'
+import { json, openWal, type Wal } from '../../../../src/index.js'
 import { scanLog } from '../../../../src/rxjs.js'
 import { fakeLogger } from '../../../helpers/fake-logger.js'
 import type { Run } from '../run.js'
-import { FOLLOWER_VIEWS, folderOf, LOG, list, readSnapshots } from './files.js'
+import { FOLLOWER_VIEWS, folderOf, holdOf, LOG, list, readSnapshots, snapshotFiles } from './files.js'
 import { apply, differences, type Item, type Payload, type State } from './history.js'
 import type { Model } from './model.js'
 import type { ViewPlan } from './plan.js'
@@ -57,7 +58,7 @@ export class CopyJudge {
   async judge(copy: Copy): Promise<Item | undefined> {
     const { history } = this.#model
     const alarm = (name: string, detail: string) => this.#run.alarm(`scan:${copy.source}:${name}`, detail)
-    const { lastIndex, lastEntry } = await readEnd(copy)
+    const { lastIndex, lastEntry, holds } = await inspect(copy)
     let last = lastEntry && history.itemOf(lastEntry)
     this.#run.trace('restored up to', lastIndex, 'from the', copy.source, 'and lost', copy.lostViews)
     if (lastIndex < copy.minIndex) alarm('lacks-entries', `it ends at ${lastIndex}, before ${copy.minIndex}`)
@@ -68,6 +69,11 @@ export class CopyJudge {
         if (!copy.unprotected.has(name)) alarm('view-lost', name)
         continue
       }
+      const savedIndex = snapshotFiles(copy.fileSystem, folderOf(view)).at(-1)?.index ?? 0
+      const holdIndex = holds.get(holdOf(view)) ?? 0
+      if (holdIndex > savedIndex && !copy.unprotected.has(name))
+        alarm('hold-passes-snapshot', `${name}: ${holdIndex} instead of ${savedIndex}`)
+
       const state = await this.#query(copy, view)
       if (state instanceof Error) {
         alarm('loss-not-reported', `${name}: ${state.message}`)
@@ -82,8 +88,7 @@ export class CopyJudge {
 
   async #query(copy: Copy, view: ViewPlan): Promise<State | Error> {
     const current = this.#model.revisionOf(view.name)
-    if (!copy.unprotected.has(view.name))
-      return this.#start(copy, view, current, { deleteConsumed: true, holdForConsumers: [view.name] })
+    if (!copy.unprotected.has(view.name)) return this.#start(copy, view, current)
 
     // The copy may be from before a change of the revision, and then needs the program of that time.
     const stored = readSnapshots(copy.fileSystem, folderOf(view)).map(({ revision }) => revision)
@@ -93,10 +98,8 @@ export class CopyJudge {
     return result
   }
 
-  async #start(copy: Copy, view: ViewPlan, revision: number, retention?: WalOptions['retention']) {
-    const wal = await open(copy, retention)
-    // Retention goes first, and deletes whatever the restored holds allow.
-    if (retention) await wal.rotate()
+  async #start(copy: Copy, view: ViewPlan, revision: number) {
+    const wal = await open(copy)
     const states = scanLog<Payload, State>(wal, view.name, {
       initial: () => this.#model.initialState(view, revision, copy.fileSystem),
       evolve: (state, data, { firstVersion }) => ({ ...apply(state, data, firstVersion), id: data.id }),
@@ -108,22 +111,22 @@ export class CopyJudge {
   }
 }
 
-function open(copy: Copy, retention?: WalOptions['retention']): Promise<Wal<Payload>> {
+function open(copy: Copy): Promise<Wal<Payload>> {
   const fileSystem = copy.fileSystem.crashImage({ seed: 0 })
   return openWal(LOG, {
     encoding: json<Payload>(),
     fileSystem,
     logger: fakeLogger().logger,
     reserveBytes: 0,
-    retention,
   })
 }
 
-async function readEnd(copy: Copy): Promise<{ lastIndex: number; lastEntry: Payload | undefined }> {
+async function inspect(copy: Copy) {
   const wal = await open(copy)
   const { firstIndex, lastIndex } = wal
   let lastEntry: Payload | undefined
   for await (const { data } of wal.replay({ from: Math.max(firstIndex, lastIndex) })) lastEntry = data
+  const holds = new Map(wal.consumers().map(({ name, checkpointIndex }) => [name, checkpointIndex]))
   await wal.close()
-  return { lastIndex, lastEntry }
+  return { lastIndex, lastEntry, holds }
 }

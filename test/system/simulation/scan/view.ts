@@ -72,6 +72,7 @@ export class View {
   /** The states to which the hold has moved. A truncation can return the view to an earlier one. */
   readonly #saved = new Set<Item>()
   #hold: WalConsumer<Payload> | undefined
+  #hasEmitted = false
   #entriesInTurn = 0
 
   constructor(plan: ViewPlan, context: Context) {
@@ -154,7 +155,8 @@ export class View {
         const item = this.#checkState('emitted', state)
         const isStale = this.#isInLog(earliest) && item.id < earliest.id
         if (isStale) this.#alarm('stale-state', `index ${item.index} instead of ${earliest.index}`)
-        if (this.emitted === undefined) this.#checkFirstSave()
+        if (!this.#hasEmitted) this.#checkFirstSave()
+        this.#hasEmitted = true
         this.emitted = item
         earliest = item
         hasState = true
