@@ -92,6 +92,22 @@ it('backs up a running log, restores it, renames one view and retires another', 
   await shell('npx walrus-wal verify sales')
 })
 
+it('keeps the unsaved entries of a renamed view until it starts', async () => {
+  await sell(5)
+  {
+    await using wal = await openWal(`${cwd}/sales`, { encoding: json<Sale>() })
+    await wal.append(SALE, { key: 'ada' })
+    await wal.deleteKey('ada', { ...SALE, item: 'none' })
+  }
+  await follow('Renaming a view')
+  {
+    await using wal = await openWal(`${cwd}/sales`, { encoding: json<Sale>(), logger })
+    await wal.compact()
+    await wal.truncateBefore(wal.lastIndex, { keepHeld: true })
+  }
+  expect(await sell(0, { views: ['sold'] })).toBe(6)
+})
+
 it('continues from a snapshot that is older than the log, without the entries in between', async () => {
   await sell(MANY)
   await sell(0) // A start saves.
