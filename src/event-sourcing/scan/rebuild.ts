@@ -42,7 +42,7 @@ export class RebuildCheck<T, State> {
     const { firstIndex } = log
     const lastErasedIndex = await findLastErased(log, snapshotIndex === undefined ? firstIndex : snapshotIndex + 1)
     if (!canRebuildView({ firstIndex, epochs: history.epochs, lastErasedIndex }, remaining))
-      throw this.#erasedError(lastErasedIndex)
+      throw this.#erasedError(lastErasedIndex, snapshotIndex)
   }
 
   #hasOtherRevision(): Promise<boolean> {
@@ -80,9 +80,12 @@ export class RebuildCheck<T, State> {
     return [...names].filter(name => name !== this.#view.name && CONSUMER_NAME.test(name)).sort()
   }
 
-  #erasedError(index: number): WalError {
+  #erasedError(index: number, snapshotIndex: number | undefined): WalError {
     const { name, snapshots } = this.#view
-    const message = `The view '${name}' has lost its newest snapshot, and the log in ${this.#wal.directory} cannot rebuild it: entry ${index}, which it may have counted, was erased. Restore a backup. Only if the view may leave out the erased entries, move ${snapshots.directory} out of the log, and delete the consumer '${this.#hold.name}'. See ${VIEWS_GUIDE}#recovering-a-view`
+    // The older snapshot may be the only record of earlier entries.
+    const ifOlder =
+      snapshotIndex === undefined ? '' : ` Then move that folder back, to continue from index ${snapshotIndex}.`
+    const message = `The view '${name}' has lost its newest snapshot, and the log in ${this.#wal.directory} cannot rebuild it: entry ${index}, which it may have counted, was erased. Restore a backup. Only if the view may leave out the erased entries, move ${snapshots.directory} out of the log, and delete the consumer '${this.#hold.name}'.${ifOlder} See ${VIEWS_GUIDE}#recovering-a-view`
     return new WalError('WAL_ERASED', message, { index })
   }
 }

@@ -46,7 +46,7 @@ describe('a name in holdForConsumers', () => {
     const { open } = setUp()
     const wal = await open(bounded(['daily']))
     const view = counter(wal)
-    expect(() => wal.consumer('daily')).toThrow('belongs to a view')
+    expect(() => wal.consumer('daily')).toThrow(/belongs to a view.*#retiring-a-view/)
     await firstValueFrom(view)
     await wal.close()
 
@@ -225,6 +225,20 @@ describe('a view of a compacted log', () => {
     await wal.deleteConsumer(HOLD)
     expect(await firstValueFrom(counter(wal))).toBe(2)
     expect((await wal.verify()).findings).toEqual([])
+  })
+
+  test('is not advised to give up the older snapshot that it can continue from', async () => {
+    const { fileSystem, open, query, snapshotPaths, moveFolder, older } = await setUpCompacted()
+    fileSystem.place(snapshotPaths()[0]!, Buffer.from('damaged'))
+    await expect(query()).rejects.toThrow(`delete the consumer '${HOLD}'. See`)
+    fileSystem.place(older.path, older.bytes)
+    await expect(query()).rejects.toThrow('Then move that folder back')
+
+    const wal = await open()
+    await moveFolder()
+    await wal.deleteConsumer(HOLD)
+    await fileSystem.rename('/away', FOLDER)
+    expect(await firstValueFrom(counter(wal, { initial: () => expect.unreachable() }))).toBe(2)
   })
 
   test('is rebuilt for a new revision, after power loss at any step', async () => {
