@@ -16,7 +16,7 @@ import { clock, MINUTE, productTimers, SECOND, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'
 import { Archive } from './archive.js'
 import { backUpAndRestore, type Copy, CopyJudge } from './copies.js'
-import { DAMAGED, folderOf, LOG, readSnapshots, snapshotFiles } from './files.js'
+import { folderOf, LOG, readSnapshots, snapshotFiles } from './files.js'
 import type { Item, Payload } from './history.js'
 import { Model } from './model.js'
 import {
@@ -307,6 +307,8 @@ class Program {
     if (!(await this.#rotates())) return
     await this.#until('view-saves', () => view.isSavedOnlyAt(this.#history.last), 3 * intervalMs)
 
+    let mustWait = cause === 'append'
+    this.#wal.once('pause', () => (mustWait = false))
     const dueAt = clock.now + (cause === 'append' ? intervalMs : SAVE_STEP_MS)
     await (cause === 'deleteKey' ? this.#deleteKey('a') : append())
     if (cause === 'rotate' && !(await this.#rotates())) return
@@ -316,7 +318,7 @@ class Program {
       if (!report.ok) return this.#run.alarm('scan:unhealthy-between-saves', JSON.stringify(report))
       await sleep(SETTLE_MS / 2)
     }
-    if (cause === 'append' && clock.now < dueAt - SETTLE_MS) this.#run.alarm('scan:saves-too-often')
+    if (mustWait && clock.now < dueAt - SETTLE_MS) this.#run.alarm('scan:saves-too-often')
   }
 
   /** A full or closing log refuses it. */
@@ -405,7 +407,7 @@ class Program {
     const { fileSystem } = this.#disk
     const newest = snapshotFiles(fileSystem, folderOf(this.#view(name).plan)).at(-1)
     if (newest === undefined) return
-    fileSystem.place(newest.path, DAMAGED)
+    fileSystem.place(newest.path, Buffer.from('damaged'))
     this.#endanger(name)
   }
 

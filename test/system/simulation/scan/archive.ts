@@ -20,6 +20,8 @@ import type { ArchivePlan, Outage, RestoreTarget } from './plan.js'
 const LATENCY_MS = 5
 /** Longer than a request's timeout and the longest backoff together. */
 const PATIENCE_MS = 2 * MINUTE
+/** Longer than the shipper needs between two uploads that are due. */
+const QUIET_MS = 400
 const KEY = Buffer.alloc(32, 7)
 
 /** An instant at which flush() had resolved. */
@@ -43,6 +45,8 @@ export class Archive {
   readonly #outageEnds: Record<Outage, number> = { requests: 0, answers: 0, snapshots: 0 }
   #moments: Moment[] = []
   #prunedBefore = 0
+  /** When the latest request for a snapshot has succeeded. Infinity while it runs or waits for its retry. */
+  #uploadEndedAt = 0
   #shipper: WalShipper | undefined
 
   constructor(plan: ArchivePlan, views: string[], context: { run: Run; random: Random; history: History }) {
@@ -100,6 +104,8 @@ export class Archive {
     const deadline = clock.now + PATIENCE_MS
     for (let waitMs = SECOND; this.#moments.at(-1)!.unprotected.size > 0; waitMs *= 2) {
       await sleep(waitMs)
+      // An outdated snapshot can serve until a refresh erases the entries after it, so its replacement must be stored too.
+      while (clock.now < Math.min(this.#uploadEndedAt + QUIET_MS, deadline)) await sleep(QUIET_MS / 4)
       const copy = await this.restore('newest')
       if (copy.lostViews.length === 0 && hasCurrentRevisions(copy)) return this.#flush(this.#history.last.index, [])
       if (clock.now > deadline) return this.#run.alarm('scan:never:view-is-archived', `lost: ${copy.lostViews}`)
@@ -161,6 +167,7 @@ export class Archive {
 
   #connect(disk: SimulatedFileSystem): MemoryStore {
     const store = new MemoryStore(this.#store.objects)
+    this.#uploadEndedAt = 0
     const transfer = async (...outages: Outage[]) => {
       await sleep(this.#random.next() * LATENCY_MS)
       if (disk.crashed) await never()
@@ -168,11 +175,15 @@ export class Archive {
     }
     store.before = async ({ kind, name }) => {
       if (kind !== 'put' || !name.startsWith('snapshots/')) return transfer('requests')
+      this.#uploadEndedAt = Infinity
       await sleep(this.#random.next() * (this.#plan.snapshotDelayMs ?? 0))
       await transfer('requests', 'snapshots')
       this.#run.trace('uploads', name)
     }
-    store.after = () => transfer('answers')
+    store.after = async ({ kind, name }) => {
+      await transfer('answers')
+      if (kind === 'put' && name.startsWith('snapshots/')) this.#uploadEndedAt = clock.now
+    }
     return store
   }
 }

@@ -1,13 +1,13 @@
 // Reads the files of a view without the product's code, so that the oracles do not share its faults.
 import { deserialize } from 'node:v8'
+import { crc32 } from 'node:zlib'
 import type { SimulatedFileSystem } from '../../../../src/extensions/testing/index.js'
 import type { State } from './history.js'
 import type { ViewPlan } from './plan.js'
 
 export const LOG = '/log'
 export const FOLLOWER_VIEWS = '/views'
-/** The content of a snapshot that a step has damaged. */
-export const DAMAGED = Buffer.from('damaged')
+const CRC_OFFSET = 12
 const LENGTH_OFFSET = 16
 const METADATA_OFFSET = 20
 
@@ -50,7 +50,8 @@ export function snapshotFiles(fileSystem: SimulatedFileSystem, folder: string): 
 export function readSnapshots(fileSystem: SimulatedFileSystem, folder: string): StoredSnapshot[] {
   return snapshotFiles(fileSystem, folder).flatMap(file => {
     const bytes = fileSystem.contents(file.path)
-    if (bytes.equals(DAMAGED)) return []
+    if (bytes.length < METADATA_OFFSET || bytes.readUInt32LE(CRC_OFFSET) !== crc32(bytes.subarray(LENGTH_OFFSET)))
+      return []
     const end = METADATA_OFFSET + bytes.readUInt32LE(LENGTH_OFFSET)
     const { position, revision } = JSON.parse(bytes.toString('utf8', METADATA_OFFSET, end))
     return { ...file, position, revision, state: deserialize(bytes.subarray(end)) }
