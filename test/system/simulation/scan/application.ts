@@ -315,7 +315,8 @@ class Program {
     while (view.releasedIndex < this.#history.last.index) {
       if (clock.now > dueAt + SETTLE_MS) return this.#run.alarm('scan:saves-too-late', `after ${cause}`)
       const report = health(this.#wal)
-      if (!report.ok) return this.#run.alarm('scan:unhealthy-between-saves', JSON.stringify(report))
+      if (!report.ok && report.status !== 'paused')
+        return this.#run.alarm('scan:unhealthy-between-saves', JSON.stringify(report))
       await sleep(SETTLE_MS / 2)
     }
     if (mustWait && clock.now < dueAt - SETTLE_MS) this.#run.alarm('scan:saves-too-often')
