@@ -1,20 +1,23 @@
 import { MAX_EPOCHS } from '../../codec/metadata/manifest.js'
 import type { Position } from '../../core/backend.js'
 import { reasonOf } from '../../core/errors.js'
+import { hasLostState } from '../../core/lost-view.js'
 import { originIndex, parsePosition } from '../../core/position.js'
 import { viewHoldName } from '../../core/view-name.js'
 import { isMissing } from '../../file-system/errno.js'
 import { readWhole } from '../../file-system/transfer.js'
 import type { FileSystem } from '../../file-system/types.js'
 import type { FollowView } from '../../segments/follower/view.js'
+import { readViewHolds } from '../../segments/snapshots/lost-views.js'
 import { decodeSnapshot, peekSnapshot } from '../../segments/snapshots/snapshot-file.js'
 import { fitOf } from '../../segments/snapshots/snapshot-fit.js'
 import { listSnapshots, listViews } from '../../segments/snapshots/snapshot-folder.js'
 import { withClosing } from '../../util/promises.js'
+import { deferred } from '../../util/waiters.js'
 import type { Archive } from './archive.js'
 import { erasuresOf } from './backlog.js'
 import type { ObjectInfo, RestorePoint, SnapshotRef } from './object.js'
-import { findMissingPart, isInHistory, RECOVERY_GUIDE, viewsOf, writeParts } from './snapshots.js'
+import { findMissingPart, isInHistory, RECOVERY_GUIDE, snapshotsFor, viewsOf, writeParts } from './snapshots.js'
 import { prefetch } from './store-client.js'
 
 const MISSING_FILES = `It has a hold, but its snapshots are missing from the log. See ${RECOVERY_GUIDE}`
@@ -48,7 +51,7 @@ interface LocalSnapshot {
   path: string
   position: Position
   /** See `SnapshotRef.erasures`. */
-  erasures: number
+  erasures: number | null
   /** Two snapshots with the same context give the same state once the later entries are replayed. */
   context: string
   moment: Moment
@@ -60,6 +63,7 @@ interface TrackedView {
   /** If the program created the view while this shipper ran, the log's count of erasures before that. */
   readonly erasuresAtCreation: number | undefined
   corruptPaths: string[]
+  holdIndex?: number | undefined
   newest?: LocalSnapshot | undefined
   /** The last upload of this shipper. */
   uploaded?: { source: LocalSnapshot; ref: SnapshotRef; status: 'stored' | 'named' | 'lost' }
@@ -71,6 +75,7 @@ interface TrackedView {
  *
  * 1. Before each upload of entries, `check()` reads the metadata of each view's newest snapshot.
  * 2. The snapshots that are due go up in the background, one at a time, so that entries keep their share of the link.
+ *    One that the store refuses is retried beside the others.
  * 3. `addTo()` names them in the next restore point. A crash before that is stored leaves the previous ones in effect.
  */
 export class SnapshotUploader {
@@ -80,7 +85,9 @@ export class SnapshotUploader {
   #missingViews: string[] = []
   /** The log's count of erasures at the last check, and its last index when that count was first seen. */
   #erasure: { count: number; lastIndex: number } | undefined
+  /** The pass over the views that are due. */
   #running: Promise<void> | undefined
+  readonly #uploads = new Map<TrackedView, Promise<void>>()
 
   constructor(config: SnapshotUploaderConfig) {
     this.#config = config
@@ -100,9 +107,15 @@ export class SnapshotUploader {
     return pending.map(({ name }) => name)
   }
 
+  /** Whether an upload has ended, and takes effect with the next restore point. */
+  get needsPoint(): boolean {
+    return [...this.#views.values()].some(view => view.uploaded?.status === 'stored')
+  }
+
   /** Waits for the uploads that have started. Never rejects. */
   async settled(): Promise<void> {
     await this.#running
+    await Promise.all(this.#uploads.values())
   }
 
   /** Finds the snapshots that are due, and starts their upload without waiting for it. Never rejects. */
@@ -114,8 +127,11 @@ export class SnapshotUploader {
 
     // An unreadable folder retires no view. Each one that the archive knows of reports that error instead.
     const listed = await listViews(fs, logDirectory).catch(() => (previous ? viewsOf(previous) : []))
+    // A view saves before it moves its hold, so the holds are read before the files.
+    const holds = listed.length > 0 ? await readViewHolds(fs, logDirectory) : undefined
     const checks = prefetch(new Set([...this.#views.keys(), ...listed]), archive.concurrency, async name => {
-      const view = this.#views.get(name) ?? { name, erasuresAtCreation, corruptPaths: [] }
+      const view: TrackedView = this.#views.get(name) ?? { name, erasuresAtCreation, corruptPaths: [] }
+      view.holdIndex = holds?.get(name)
       return { view, hasFiles: await this.#checkView(view, moment) }
     })
     for await (const { view, hasFiles } of checks) {
@@ -172,7 +188,9 @@ export class SnapshotUploader {
   }
 
   /** With `upTo`, compact() can pass a view's hold. The last erasure may then have removed entries after its snapshot. */
-  #erasuresBefore(view: TrackedView, { index }: Position, { manifest }: FollowView): number {
+  #erasuresBefore(view: TrackedView, { index }: Position, { manifest }: FollowView): number | null {
+    // The view has lost a newer snapshot, so any erasure may have passed this one, even before the log was restored.
+    if (hasLostState({ snapshotIndex: index, holdIndex: view.holdIndex })) return null
     const { count, lastIndex } = this.#erasure!
     if (view.erasuresAtCreation === count) return count
     return index < Math.min(lastIndex, manifest.compactedIndex ?? 0) ? count - 1 : count
@@ -180,25 +198,32 @@ export class SnapshotUploader {
 
   async #uploadDue(): Promise<void> {
     for (const view of this.#views.values()) {
-      if (!isDue(view)) continue
-      try {
-        await this.#upload(view, view.newest!)
-        this.#config.wake()
-      } catch (error) {
-        if (isMissing(error)) this.#config.wake()
-        else this.#report(view, error)
-      }
+      if (!isDue(view) || this.#uploads.has(view)) continue
+      const refusal = deferred<void>()
+      const upload = this.#tryUpload(view, refusal.resolve).finally(() => this.#uploads.delete(view))
+      this.#uploads.set(view, upload)
+      await Promise.race([upload, refusal.promise])
     }
   }
 
-  async #upload(view: TrackedView, source: LocalSnapshot): Promise<void> {
+  async #tryUpload(view: TrackedView, onRefusal: () => void): Promise<void> {
+    try {
+      await this.#upload(view, view.newest!, onRefusal)
+      this.#config.wake()
+    } catch (error) {
+      if (isMissing(error)) this.#config.wake()
+      else this.#report(view, error)
+    }
+  }
+
+  async #upload(view: TrackedView, source: LocalSnapshot, onRefusal: () => void): Promise<void> {
     const { archive, fs, partBytes, onPart } = this.#config
     const { path, position, erasures, moment } = source
     const content = await withClosing(await fs.open(path, 'read'), file => readWhole(file))
     const read = decodeSnapshot(content)
     if ('problem' in read) return this.#skip(view, path, read.problem)
 
-    const stored = await writeParts(archive, content, { info: moment.info, partBytes, onPart })
+    const stored = await writeParts(archive, content, { info: moment.info, partBytes, onPart, onRefusal })
     const ref = { ...stored, position, erasures, savedAt: Math.trunc(read.metadata.savedAt) }
     view.uploaded = { source, ref, status: 'stored' }
     view.problem = undefined
@@ -216,7 +241,7 @@ export class SnapshotUploader {
 
   /** Names the newest stored snapshot of each view in `point`, and lowers its `base` to keep the entries after them. */
   addTo(point: RestorePoint, previous: RestorePoint | undefined): RestorePoint {
-    const snapshots = new Map(previous?.snapshots)
+    const snapshots = snapshotsFor(point, previous)
     const consumers = new Map(point.consumers)
     let { base } = point
 

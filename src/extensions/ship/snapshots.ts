@@ -33,6 +33,12 @@ export function viewsOf({ snapshots = [], consumers }: RestorePoint): string[] {
   return [...new Set([...snapshots.map(([name]) => name), ...held])].sort()
 }
 
+/** The snapshots that `earlier` names, for use in `point`. After a takeover, the log's count of erasures starts anew. */
+export function snapshotsFor(point: RestorePoint, earlier: RestorePoint | undefined): Map<string, SnapshotRef | null> {
+  if (earlier?.generation === point.generation) return new Map(earlier.snapshots)
+  return new Map(earlier?.snapshots?.map(([view, snapshot]) => [view, snapshot && { ...snapshot, erasures: null }]))
+}
+
 function partName({ sequence, id }: Pick<SnapshotRef, 'sequence' | 'id'>, part: number): string {
   return `${SNAPSHOTS_PREFIX}${pad(sequence)}-${id}-${part}`
 }
@@ -59,11 +65,20 @@ export function isInHistory(position: Position, epochs: readonly Epoch[]): boole
   return counter < epochs[0]!.counter ? index <= survivingIndex({ counter }, epochs) : !lossAt(position, epochs)
 }
 
-/** Stores the content of a snapshot file. `info` is the header of the archive's next object. */
+interface WriteOptions {
+  /** The header of the archive's next object. */
+  info: ObjectInfo
+  partBytes: number
+  onPart: (storedBytes: number) => void
+  /** Called when the store has turned a part down, which is then retried. */
+  onRefusal: () => void
+}
+
+/** Stores the content of a snapshot file. */
 export async function writeParts(
   { client, codec }: Archive,
   content: Buffer,
-  { info, partBytes, onPart }: { info: ObjectInfo; partBytes: number; onPart: (storedBytes: number) => void },
+  { info, partBytes, onPart, onRefusal }: WriteOptions,
 ): Promise<Pick<SnapshotRef, 'sequence' | 'id' | 'parts' | 'sha256'>> {
   const name = { sequence: info.last, id: randomBytes(8).toString('hex') }
   const hash = createHash('sha256')
@@ -71,7 +86,7 @@ export async function writeParts(
   for (let start = 0; start < content.length; start += partBytes) {
     const part = content.subarray(start, start + partBytes)
     const stored = await codec.encode(info, { extents: [], points: [] }, part)
-    await client.put(partName(name, parts.length), stored)
+    await client.put(partName(name, parts.length), stored, { mayBeSlow: true, onRefusal })
     onPart(stored.length)
     hash.update(part)
     parts.push(part.length)

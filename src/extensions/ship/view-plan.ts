@@ -5,7 +5,7 @@ import { viewHoldName } from '../../core/view-name.js'
 import type { Archive } from './archive.js'
 import type { RestorePoint, SnapshotRef } from './object.js'
 import { type Plan, planFullHistory, truncatePlan } from './plan.js'
-import { isInHistory, RECOVERY_GUIDE, SNAPSHOTS_PREFIX, type ViewLoss, viewsOf } from './snapshots.js'
+import { isInHistory, RECOVERY_GUIDE, SNAPSHOTS_PREFIX, snapshotsFor, type ViewLoss, viewsOf } from './snapshots.js'
 import { StoreError } from './store.js'
 
 type Checkpoints = RestorePoint['consumers']
@@ -59,7 +59,7 @@ function ignoreRefusal(error: unknown): undefined {
 /** A state that ends before its point can precede the point's snapshot. It then gets that of an earlier point. */
 async function findSnapshot(archive: Archive, plan: Plan, view: string): Promise<SnapshotRef | undefined> {
   for (let point: RestorePoint | undefined = plan.point; point !== undefined; ) {
-    const snapshot: SnapshotRef | null | undefined = new Map(point.snapshots).get(view)
+    const snapshot: SnapshotRef | null | undefined = snapshotsFor(plan.point, point).get(view)
     if (!snapshot) break
     if (snapshot.position.index <= plan.lastIndex && isInHistory(snapshot.position, plan.point.epochs)) return snapshot
     point = await archive.findPoint(Math.min(snapshot.sequence, point.sequence - 1), 'backward')

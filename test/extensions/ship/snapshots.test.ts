@@ -1,7 +1,8 @@
 import { describe, expect, it, vi } from 'vitest'
 import { pruneArchive, StoreError, verifyArchive } from '../../../src/extensions/ship/index.js'
 import { decodeHeader, ObjectCodec } from '../../../src/extensions/ship/object.js'
-import { health } from '../../../src/index.js'
+import { health, snapshotStore } from '../../../src/index.js'
+import { deferred } from '../../../src/util/waiters.js'
 import { DAY_MS, fill, shipEach } from './fixture.js'
 import { HOLD, logForViews, logWithView, REFRESH } from './view-fixture.js'
 
@@ -193,6 +194,50 @@ describe('the upload of a snapshot', () => {
     expect([shipper.shippedIndex, JSON.stringify(health(wal))]).toEqual([12, expect.stringContaining('HTTP 413')])
   })
 
+  it('lets the other views go ahead if the store refuses it', async () => {
+    const { fixture, wal, shipper, store, save, parts } = await logForViews()
+    let refused: string | undefined
+    store.before = ({ kind, name }) => {
+      if (kind !== 'put' || !name.startsWith('snapshots/')) return
+      refused ??= name
+      if (name === refused) throw new StoreError('misconfigured', 'HTTP 413')
+    }
+    await fill(wal, 10)
+    await save('large')
+    await snapshotStore(`${wal.directory}/snapshots/weekly`, { fileSystem: fixture.fs }).save(wal, 10, 'small')
+    await wal.truncateBefore(6)
+    await shipper.flush()
+    await fixture.advanceUntil(() => parts().length > 0)
+    await shipper.flush()
+    expect((await fixture.restore()).lostViews).toEqual(['daily'])
+  })
+
+  it('gets more time with each attempt, so that it ends on a slow link', async () => {
+    const { fixture, wal, shipper, store, save, logger, restoredState } = await logForViews()
+    store.before = ({ kind, name }) =>
+      kind === 'put' && name.startsWith('snapshots/') && new Promise<void>(end => fixture.clock.setTimer(end, 30_000))
+    await fill(wal, 1)
+    await save('x'.repeat(1 << 20))
+    await shipper.flush()
+    await fixture.advanceUntil(() => logger.info.mock.lastCall?.[1] === 'snapshot archived')
+    expect(await restoredState()).toHaveLength(1 << 20)
+  })
+
+  it('is in effect after a flush() during which it has ended', async () => {
+    const { wal, shipper, store, save, uploader, logger } = await logForViews()
+    const sendsEntries = deferred<void>()
+    store.before = ({ kind, name }) => {
+      if (kind !== 'put') return
+      if (name.startsWith('snapshots/')) return sendsEntries.promise
+      sendsEntries.resolve()
+      return uploader.settled()
+    }
+    await fill(wal, 1)
+    await save('first')
+    await shipper.flush()
+    expect(logger.info.mock.lastCall).toMatchObject([{ view: 'daily' }, 'snapshot archived'])
+  })
+
   it.each([true, false])('makes close() warn only if it is abandoned (%s)', async isAbandoned => {
     const { fixture, shipper, save, stallUploads, logger } = await logWithView()
     if (isAbandoned) stallUploads()
@@ -269,6 +314,28 @@ describe('pruning', () => {
     expect(JSON.stringify(health(wal))).toContain('its snapshots are missing')
   })
 
+  it('keeps the entries after a snapshot if the log deletes them during their refresh', async () => {
+    const { fixture, wal, shipper, store, save, uploader, stallUploads, lostViews } = await logWithView(REFRESH)
+    await fill(wal, 10)
+    await wal.rotate()
+    await shipper.flush()
+    fixture.clock.advance(REFRESH.retention.refreshMs)
+
+    const check = vi.mocked(uploader.check)
+    // The first upload schedules the refresh, and the second begins it.
+    check.mockResolvedValueOnce().mockImplementationOnce(async (...args) => {
+      await uploader.check(...args)
+      await uploader.settled()
+      stallUploads()
+      await save('second')
+      await wal.truncateBefore(21)
+    })
+    await shipper.flush()
+    await shipper.flush()
+    await pruneArchive(store, { maxAgeMs: 1 })
+    expect([wal.firstIndex, await lostViews()]).toEqual([21, []])
+  })
+
   it('does not wait for a view that the log has left behind', async () => {
     const { wal, store, settle, parts } = await logWithView()
     await wal.reset(100)
@@ -322,6 +389,25 @@ describe('a lost view', () => {
     await save('one order')
     await settle()
     expect([await lostViews(), await restoredState()]).toEqual([[], 'one order'])
+  })
+
+  it.each([true, false])('stays reported when the promoted log ships (upload ended: %s)', async hasEnded => {
+    const { fixture, erase, stallUploads, lostViews } = await logWithView(REFRESH)
+    if (!hasEnded) stallUploads()
+    await erase()
+    const promoted = await fixture.promoted()
+    const shipper = await fixture.ship(promoted)
+    await shipEach(promoted, shipper, 1)
+    if (hasEnded) await shipper.close()
+    expect(await lostViews()).toEqual(['daily'])
+  })
+
+  it('is reported if a restore by index goes back past a promotion and an erasure', async () => {
+    const { fixture, save, erase, settle } = await logWithView(REFRESH)
+    await erase(() => save('one order'))
+    await settle()
+    await (await fixture.ship(await fixture.promoted())).close()
+    expect((await fixture.restore({ index: 11 })).lostViews).toEqual(['daily'])
   })
 
   it('is reported during its first upload only if it may have counted an erased entry', async () => {

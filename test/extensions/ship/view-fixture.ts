@@ -32,6 +32,7 @@ export async function logForViews(options: ShipOptions = {}) {
   return {
     ...log,
     logger,
+    uploader,
     parts,
     snapshotsOf,
     settle,
