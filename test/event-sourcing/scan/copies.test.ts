@@ -77,6 +77,38 @@ test('a dry run shows which strategy of repair keeps a view', async () => {
   expect(await countIn('/log.repaired')).toBe(4)
 })
 
+test('a dry run of repair reports no loss if the view saves meanwhile', async () => {
+  const { fileSystem, open } = await setUp()
+  const wal = await open()
+  const save = vi.fn(async () => {
+    fileSystem.slow = undefined
+    await wal.append('five')
+    await firstValueFrom(count(wal))
+  })
+  const onProgress = vi.fn().mockImplementationOnce(() => (fileSystem.slow = save))
+  expect((await repairWal('/log', { strategy: 'salvage', fileSystem, onProgress })).findings).toEqual([])
+  expect(save).toHaveBeenCalledOnce()
+})
+
+test.each([
+  ['five', false],
+  ['six', true],
+])("if entry '%s' is lost, a repair advises skipGaps only if it leaves a gap", async (lost, hasGap) => {
+  const { fileSystem, open } = await setUp(5)
+  const wal = await open()
+  for (const text of ['five', 'six', 'seven']) {
+    await wal.append(text)
+    await wal.rotate()
+  }
+  await wal.close()
+  const segments = fileSystem.listSync('/log').filter(name => name.endsWith('.wal'))
+  await fileSystem.unlink(`/log/${segments.find(name => fileSystem.contents(`/log/${name}`).includes(`"${lost}"`))}`)
+
+  const { findings, warnings } = await repairWal('/log', { strategy: 'salvage', fileSystem })
+  expect(warnings.some(warning => warning.includes("'count'"))).toBe(hasGap)
+  expect(findings.some(({ kind }) => kind === 'snapshot')).toBe(!hasGap)
+})
+
 test('copyWal() says that it has left a view behind', async () => {
   const { open } = await setUp()
   expect(await copyWal(await open(), await open('/copy'))).toMatchObject({
