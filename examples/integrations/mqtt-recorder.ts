@@ -124,10 +124,12 @@ async function keepRejected(error: unknown, payload: Buffer): Promise<void> {
   console.error(`message rejected (entry ${index}, ${payload.length} bytes): ${reason}`)
 }
 
+// An error in keyOf() or dayOf() rejects the message too. Otherwise, its redelivery would end the program at every start.
 function parse(payload: Buffer) {
   try {
     const record = JSON.parse(new TextDecoder('utf-8', { fatal: true }).decode(payload))
-    return { record, reading: schema.parse(record) }
+    const reading = schema.parse(record)
+    return { record, key: keyOf(reading), day: dayOf(reading) }
   } catch (error) {
     return { error }
   }
@@ -135,14 +137,15 @@ function parse(payload: Buffer) {
 
 /** Resolves once the message is on disk in one of the two logs, so that it may be acknowledged. */
 async function store(payload: Buffer): Promise<void> {
-  const { record, reading, error } = parse(payload)
-  if (reading === undefined) return keepRejected(error, payload)
+  const parsed = parse(payload)
+  if ('error' in parsed) return keepRejected(parsed.error, payload)
+  const { record, key, day } = parsed
 
   // A full log rejects append(), so wait for space. Do not await anything else before the append.
   while (wal.status === 'paused') await wal.drained()
-  days.next(dayOf(reading))
+  days.next(day)
   try {
-    await wal.append(record, { key: keyOf(reading), expectedVersion: 0 })
+    await wal.append(record, { key, expectedVersion: 0 })
   } catch (error) {
     const code = error instanceof WalError ? error.code : undefined
     if (code === 'WAL_WRONG_EXPECTED_VERSION') return // The log reports a duplicate only once the first copy is on disk.

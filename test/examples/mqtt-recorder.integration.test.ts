@@ -184,8 +184,8 @@ it.for<[string, Edit]>([
   [
     'a producer instead of a key',
     [
-      '{ key: keyOf(reading), expectedVersion: 0 })',
-      `{ producer: { id: reading.sensor + reading.bootId, sequence: reading.counter } })
+      '{ key, expectedVersion: 0 })',
+      `{ producer: { id: record.sensor + record.bootId, sequence: record.counter } })
         .catch(error => error.code === 'WAL_DUPLICATE' || Promise.reject(error))`,
     ],
   ],
@@ -291,6 +291,20 @@ it('reports invalid messages, and keeps their bytes', async () => {
   expect(recorder.stderr.match(/message rejected/g)).toHaveLength([...invalid, 'marker'].length)
   const kept = await payloadsIn(rejected)
   expect(kept).toEqual(expect.arrayContaining(invalid.map(message => Buffer.from(message))))
+})
+
+it('rejects a message for which keyOf() or dayOf() throws, and keeps recording', async () => {
+  const { publish, startSubscribed } = await setUp()
+  const recorder = await startSubscribed(
+    ['z.iso.datetime()', 'z.iso.datetime().nullable()'],
+    ['[sensor, bootId, counter]', '[decodeURIComponent(sensor), bootId, counter]'],
+  )
+  const invalid = [{ time: null }, { sensor: '%' }].map(fields => JSON.stringify({ ...reading(1), ...fields }))
+  await publish([...invalid, messageOf(2)])
+
+  expect(await recorder.finalRows()).toEqual(expectedRows([2]))
+  await recorder.stop()
+  expect(recorder.stderr.match(/message rejected/g)).toHaveLength([...invalid, 'marker'].length)
 })
 
 it('stores a backlog that a faulty schema has rejected, once it is retried', async () => {
