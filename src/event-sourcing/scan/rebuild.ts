@@ -63,7 +63,10 @@ export class RebuildCheck<T, State> {
     const problem = `The view '${name}' has no snapshot in ${snapshots.directory}, and the log in ${directory} no longer has the entries that a new view needs: it starts at index ${firstIndex}.`
     const others = (await this.#otherViews()).map(other => `'${other}'`).join(', ')
     const ifRenamed = `The existing views are ${others}. If you have renamed one of them, see ${VIEWS_GUIDE}#renaming-a-view.`
-    const ifLost = `If its files are lost, restore a backup, as ${VIEWS_GUIDE}#recovering-a-view shows.`
+    const ifLost =
+      this.#view.directory === undefined
+        ? `If its files are lost, restore a backup, as ${VIEWS_GUIDE}#recovering-a-view shows.`
+        : 'No backup of the log includes that folder. Copy it from another host or process that runs this view, or from your own backup. After a move to JetStream, see walrus-wal/docs/guides/jetstream.md#move-a-view-of-scanlog.'
     const ifNew = `Only if the view has never run, and may leave out the deleted entries, save its first snapshot as ${VIEWS_GUIDE}#adding-a-view-later shows.`
 
     const sentences = [problem]

@@ -5,7 +5,7 @@ import { expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
 import { repairWal } from '../../../src/extensions/admin/index.js'
 import { shareWal } from '../../../src/extensions/shared/index.js'
 import { openMemoryWal, SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { followWal, health, json, openWal, snapshotStore, WalError } from '../../../src/index.js'
+import { followWal, health, json, openWal, snapshotStore, structured, WalError } from '../../../src/index.js'
 import { type ScanLogOptions, scanLog } from '../../../src/rxjs.js'
 import { systemClock } from '../../../src/util/clock.js'
 import { deferred } from '../../../src/util/waiters.js'
@@ -483,6 +483,19 @@ test.each([new Date(0), new Book(), { toJSON: () => 1 }])(
 )
 
 test.each([
+  ['structured()', structured()],
+  ['a wrapped structured()', { ...structured(), encode: (state: unknown) => structured().encode(state) }],
+])('refuses an instance with %s, which still takes one outside a view', async (_, encoding) => {
+  const { wal, fileSystem } = await setUp()
+  const query = (name: string, book: unknown) =>
+    firstValueFrom(scanLog<Sale, unknown>(wal, name, { initial: () => [book], evolve: state => state, encoding }))
+
+  expect(await query('converted', { ...new Book() })).toEqual([{ orders: [] }])
+  await expect(query('forgotten', new Book())).rejects.toThrow('An instance of Book')
+  await snapshotStore('/no-view', { fileSystem, encoding }).save(wal, 0, new Book())
+})
+
+test.each([
   ['is only queried', true],
   ['has failed', false],
 ])('sets health() of a view that %s to %s', async (kind, ok) => {
@@ -519,6 +532,17 @@ test.each(['delete', 'start', 'end'] as const)('keeps its total after a "%s" of 
     : wal.consumer('walrus.view.total').seek(change))
   expect(await centsOf(view)).toBe(5)
   expect(wal.consumers()).toMatchObject([{ checkpointIndex: 5 }])
+})
+
+test('does not advise a backup of the log for a view that is kept outside it', async () => {
+  const { wal, fileSystem } = await setUp()
+  await wal.appendBatch(sales(2))
+  await wal.truncateBefore(2)
+  await using follower = await followWal('/log', { encoding: json<Sale>(), fileSystem })
+  await follower.catchUp()
+
+  const view = scanLog(follower, 'total', { initial: () => ({ cents: 0 }), evolve: add, directory: '/views' })
+  await expect(centsOf(view)).rejects.toThrow('Copy it from another host')
 })
 
 test('needs a directory on a follower, and takes none on a writer', async () => {
