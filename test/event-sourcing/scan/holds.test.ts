@@ -6,7 +6,7 @@ import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal, json, openWal, type Wal } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
-import { until } from '../../helpers/waiting.js'
+import { turns, until } from '../../helpers/waiting.js'
 
 const FOLDER = '/log/snapshots/daily'
 const HOLD = 'walrus.view.daily'
@@ -135,6 +135,17 @@ describe('the unsaved entries of a view', () => {
       await wal.truncateBefore(index + 1)
     }
     expect(wal.firstIndex).toBe(6)
+  })
+
+  test('can be truncated after the first waitForProcessed() of a restarted program', async () => {
+    const { open, record, fileSystem } = setUp()
+    await record()
+    const wal = await open()
+    fileSystem.slow = ({ path }) => (path.startsWith('/log/consumers') ? turns(10) : undefined)
+    counter(wal, { saveIntervalMs: 1 }).subscribe()
+    await wal.waitForProcessed('daily', 20)
+    await wal.truncateBefore(21)
+    expect(wal.firstIndex).toBe(21)
   })
 
   test('stop truncateBefore() after a query whose save was postponed', async () => {
