@@ -48,7 +48,7 @@ await using wal = await openWal(`${directory}/log`, {
   // The log checks each record, and stores it as it came. `upcast` applies the schema's conversions to what you read.
   encoding: json({ schema, upcast: stored => schema.parse(stored) }),
   rotation: { trigger: newDay },
-  retention: { maxBytes: 256 * 1024, holdForConsumers: ['daily'] }, // The bound on disk.
+  retention: { maxBytes: 256 * 1024, holdForConsumers: ['daily'] }, // The smallest allowed bound on disk.
   highWaterMark: 16 * 1024, // The bound in memory, in bytes.
 })
 
@@ -171,3 +171,5 @@ async function serveSampleFeed(): Promise<number> {
 // - After the first start, pass `createIfMissing: false` to the first openWal(). Otherwise, if the directory is deleted
 //   or its volume is not mounted, the recorder starts again with empty totals.
 // - The snapshots are the only record of the deleted readings. `walrus-wal backup` copies them with the running log.
+// - To survive the loss of the machine, call shipWal() directly after the first openWal(). See docs/guides/archive.md.
+//   Before you restore to DIRECTORY/log, create DIRECTORY. That archive does not have the rejected lines.
