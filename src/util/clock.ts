@@ -14,7 +14,7 @@ export interface Clock {
 }
 
 /** setTimeout() treats a longer delay as 1 ms. */
-export const LONGEST_TIMEOUT_MS = 2 ** 31 - 1
+const LONGEST_TIMEOUT_MS = 2 ** 31 - 1
 
 export const systemClock: Clock = {
   // Not captured at import, so that a faked Date applies to entry timestamps.
