@@ -5,7 +5,7 @@ import { DatabaseSync } from 'node:sqlite'
 import { aggregates, json, openWal, readModel } from 'walrus-wal'
 
 const wal = await openWal('data/postings', { encoding: json<{ cents: number }>() })
-const accounts = aggregates(wal, { initial: () => 0, evolve: (balance, { cents }) => balance + cents })
+const accounts = aggregates(wal, { initial: (): number => 0, evolve: (balance, { cents }) => balance + cents })
 const database = new DatabaseSync('data/balances.db', { timeout: 10_000 })
 database.exec(`PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
   CREATE TABLE IF NOT EXISTS balances (account TEXT PRIMARY KEY, cents REAL)`)

@@ -24,7 +24,7 @@ export function serve(owned: Wal<Event>) {
     },
   })
   const claims = aggregates(owned, {
-    initial: () => '',
+    initial: (): string => '',
     evolve: (_, event) => (event.type === 'Claimed' ? event.by : ''),
   })
 

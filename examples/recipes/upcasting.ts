@@ -29,7 +29,7 @@ await before.append({ type: 'Deposited', euros: 12.5 }, { key: 'account-1' })
 await before.close()
 
 const wal = await openWal('upcast-deposits', { encoding: json({ upcast }) })
-const balances = aggregates(wal, { initial: () => 0, evolve: (balance, { cents }) => balance + cents })
+const balances = aggregates(wal, { initial: (): number => 0, evolve: (balance, { cents }) => balance + cents })
 await balances.update('account-1', () => [depositedInFirstRelease(100)])
 await balances.update('account-1', () => [depositedInSecondRelease(50)])
 console.log((await balances.load('account-1')).state) // 1400 (first run)
