@@ -90,6 +90,25 @@ test('a dry run of repair reports no loss if the view saves meanwhile', async ()
   expect(save).toHaveBeenCalledOnce()
 })
 
+test.each(['verifyWal()', 'wal.verify()'])(
+  '%s reports no loss if the log passes the snapshots that it reads',
+  async call => {
+    const { fileSystem, open } = await setUp()
+    const wal = await open()
+    async function saveAndTrim() {
+      fileSystem.slow = undefined
+      await wal.append('five')
+      await firstValueFrom(count(wal))
+      await wal.truncateBefore(6)
+    }
+    fileSystem.slow = ({ path }) => (path.endsWith('.snapshot') ? saveAndTrim() : undefined)
+
+    const { findings } = await (call === 'verifyWal()' ? verifyWal('/log', { fileSystem }) : wal.verify())
+    expect(findings).toEqual([])
+    expect(wal.firstIndex).toBe(6)
+  },
+)
+
 test.each([
   ['five', false],
   ['six', true],

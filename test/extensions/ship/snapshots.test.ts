@@ -151,6 +151,22 @@ describe('the upload of a snapshot', () => {
     expect(await restoredState()).toBe('first')
   })
 
+  it.each([7, 15])('lets a restore meanwhile begin after the older of two views, at 10 and %i', async index => {
+    const { fixture, wal, shipper, save, settle, stallUploads, restoredState } = await logWithView()
+    const weekly = snapshotStore(`${wal.directory}/snapshots/weekly`, { fileSystem: fixture.fs })
+    await fill(wal, 10)
+    await weekly.save(wal, index, 'first')
+    await settle()
+
+    stallUploads()
+    await save('second')
+    await weekly.save(wal, 20, 'second')
+    await wal.truncateBefore(21)
+    await shipEach(wal, shipper, 1)
+    expect(await fixture.restore()).toMatchObject({ firstIndex: Math.min(10, index) + 1, lostViews: [] })
+    expect(await restoredState()).toBe('first')
+  })
+
   it('takes effect when it ends, without waiting for the interval', async () => {
     const { shipper, save, stallUploads, restoredState, logger } = await logWithView()
     const resume = stallUploads()
