@@ -36,8 +36,12 @@ export class RebuildCheck<T, State> {
 
     const remaining = { snapshotIndex, holdIndex: this.#hold.storedIndex }
     if (!hasLostState(remaining)) return
-    // A new revision asks for a state from the entries that are left.
-    if (snapshotIndex === undefined && (await this.#hasOtherRevision())) return
+    if (snapshotIndex === undefined) {
+      // A new revision asks for a state from the entries that are left.
+      if (await this.#hasOtherRevision()) return
+      // Retention may have deleted the first entries while those files were read.
+      if (!history.hasFirstEntry) throw await this.#trimmedError()
+    }
 
     const { firstIndex } = log
     const lastErasedIndex = await findLastErased(log, snapshotIndex === undefined ? firstIndex : snapshotIndex + 1)
