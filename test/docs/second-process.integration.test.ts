@@ -11,6 +11,8 @@ const SETUP = `
   import { once } from 'node:events'
   import fs from 'node:fs'
   import { setTimeout as sleep } from 'node:timers/promises'
+  import { snapshotStore } from 'walrus-wal'
+  const VIEW_DIRECTORY = SNAPSHOT_DIRECTORY + '/takings'
   const retention = { maxBytes: 256 * 1024, holdForConsumers: ['takings'] }
   const options = { encoding: json(), retention, highWaterMark: 16384, segmentMaxBytes: 32768 }
   const sales = (count, cents) => Array(count).fill({ cents, note: 'x'.repeat(1000) })
@@ -36,7 +38,7 @@ it('stays exact if the writer is killed, and the projection between saving and p
   const publish = 'await writeFile('
   const cwd = writeProgram(`${replaceOnce(recipe, publish, `reach(newestSnapshot()); ${publish}`)}${SETUP}
     const [role, killAt] = process.argv.slice(2)
-    const newestSnapshot = () => Math.max(...fs.readdirSync(SNAPSHOT_DIRECTORY).map(name => parseInt(name) || 0))
+    const newestSnapshot = () => Math.max(...fs.readdirSync(VIEW_DIRECTORY).map(name => parseInt(name) || 0))
     const reach = index => index >= Number(killAt) && process.kill(process.pid, 'SIGKILL')
     if (role === 'writer') {
       const wal = await openWal(LOG_DIRECTORY, options)
@@ -79,7 +81,7 @@ const RESTORE = `
   await pipeline(sales(20, 1), wal.writable())
   await wal.backup('backup')
   await pipeline(sales(80, 1), wal.writable())
-  const saved = await snapshotStore(SNAPSHOT_DIRECTORY).save(wal, 100, { cents: 100 })
+  const saved = await snapshotStore(VIEW_DIRECTORY).save(wal, 100, { cents: 100 })
   await publishPosition(saved.position)
   await wal.close()
   fs.rmSync(LOG_DIRECTORY, { recursive: true })
@@ -111,7 +113,8 @@ it('loses entries after that restore if it passes an index', async () => {
     replaceOnce(recipe, 'hold.seek({ position })', 'hold.checkpoint(100)'),
     `${RESTORE}
     await until(() => wal.firstIndex > 21)
-    await createProjection(wal).totalCents().catch(error => console.log(error.code))`,
+    const follower = await followWal(LOG_DIRECTORY, { encoding: json() })
+    await createProjection(follower).totalCents().catch(error => console.log(error.code))`,
   )
   expect(stdout).toBe('WAL_TRUNCATED\n')
 })
@@ -124,7 +127,7 @@ it('releases no unsaved entry for a cut or zeroed file, and follows the next pos
     await pipeline(sales(130, 1), wal.writable())
     const hold = wal.consumer('takings')
     const polls = followPosition(hold)
-    const { position } = await snapshotStore(SNAPSHOT_DIRECTORY).save(wal, 123, {})
+    const { position } = await snapshotStore(VIEW_DIRECTORY).save(wal, 123, {})
     for (let length = 0; length <= position.length; length++) {
       const cut = position.slice(0, length)
       for (const content of [cut, cut.padEnd(position.length, '\\0')]) {
@@ -142,13 +145,13 @@ it.each([
   { writer: 'reads the position file', source: 'await readPosition()', outcome: 'kept' },
   { writer: 'loads the snapshots', source: '(await storeOn(fileSystem).load(wal))?.position', outcome: 'lost' },
 ])('has $outcome its entries at a power loss during a save, if the writer $writer', async ({ source, outcome }) => {
-  const simulated = replaceOnce(recipe, 'snapshotStore<View>(SNAPSHOT_DIRECTORY)', 'storeOn(fileSystem)')
+  const simulated = replaceOnce(recipe, 'directory: SNAPSHOT_DIRECTORY', "directory: '/snapshots'")
   const { stdout } = await run(
     replaceOnce(simulated, 'await readPosition()', source),
     `
     import { SimulatedFileSystem } from 'walrus-wal/testing'
     const fileSystem = new SimulatedFileSystem()
-    const storeOn = fileSystem => snapshotStore('/snapshots', { fileSystem })
+    const storeOn = fileSystem => snapshotStore('/snapshots/takings', { fileSystem })
     fs.mkdirSync(SNAPSHOT_DIRECTORY, { recursive: true }) // The position file stays on the real disk.
     const wal = await openWal('/log', { ...options, fileSystem })
     pipeline(sales(300, 1), wal.writable())
@@ -161,7 +164,7 @@ it.each([
     // The first snapshot with entries gets its name, but the fsync of its directory never finishes.
     let isStuck = false
     fileSystem.slow = ({ kind, path }) => {
-      if (!/sync/i.test(kind) || path !== '/snapshots') return
+      if (!/sync/i.test(kind) || path !== '/snapshots/takings') return
       isStuck = true
       return new Promise(() => {})
     }
@@ -189,7 +192,7 @@ it('answers only at the end of a batch, and rejects a query once the follower ha
     const batch = [{ cents: 1 }, { cents: 1 }, { cents: -2 }]
     const appendBatches = length => Promise.all(Array.from({ length }, () => wal.appendBatch(batch)))
     await appendBatches(5000)
-    await snapshotStore(SNAPSHOT_DIRECTORY).save(wal, 1, { cents: 1 })
+    await snapshotStore(VIEW_DIRECTORY).save(wal, 1, { cents: 1 })
 
     const { totalCents, subscription, follower } = await startProjection()
     const answers = []
