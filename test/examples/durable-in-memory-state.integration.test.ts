@@ -1,6 +1,6 @@
 // Runs the programs of examples/durable-in-memory-state through kills, damage and the documented backups.
-import { cpSync, mkdirSync, readdirSync, rmSync, truncateSync } from 'node:fs'
-import { basename, join } from 'node:path'
+import { mkdirSync, readdirSync, rmSync, truncateSync } from 'node:fs'
+import { join } from 'node:path'
 import { afterEach, beforeAll, beforeEach, expect, it, vi } from 'vitest'
 import { json, openWal, snapshotStore } from 'walrus-wal'
 import { backupWal } from 'walrus-wal/admin'
@@ -10,6 +10,7 @@ import { compileExamples } from './compile.js'
 import { importExample, runUntilKilled, workingDirectory, writeWorkload } from './harness.js'
 
 const SEARCH_INDEX = 'durable-in-memory-state/search-index'
+const SNAPSHOTS = 'log/snapshots/words'
 let compiled: string
 let example: typeof SearchIndex
 let root: string
@@ -47,10 +48,10 @@ async function countDocuments(path = directory): Promise<number> {
 }
 
 const snapshots = () =>
-  readdirSync(join(directory, 'snapshots'))
+  readdirSync(join(directory, SNAPSHOTS))
     .filter(name => name.endsWith('.snapshot'))
     .sort()
-    .map(name => join(directory, 'snapshots', name))
+    .map(name => join(directory, SNAPSHOTS, name))
 
 it('keeps every acknowledged document of concurrent callers across kills during snapshots', async () => {
   const workload = `
@@ -85,30 +86,24 @@ it('does not open without a usable snapshot, and releases the log', async () => 
   const paths = snapshots()
   for (const path of paths) truncateSync(path, 50)
   for (const path of paths) await expect(countDocuments()).rejects.toThrow(path)
-  rmSync(join(directory, 'snapshots'), { recursive: true })
+  rmSync(join(directory, SNAPSHOTS), { recursive: true })
   await expect(countDocuments()).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
 })
 
-it('restores a copy of the log and then the snapshots across one save, and refuses it after two', async () => {
+it('restores a plain backup, even after the original has replaced both snapshots', async () => {
   await add(35)
-  for (const name of ['one', 'two']) {
-    mkdirSync(join(root, name))
-    await backupWal(join(directory, 'log'), join(root, name, 'log'))
-  }
-  for (const name of ['one', 'two']) {
-    await add(10)
-    cpSync(join(directory, 'snapshots'), join(root, name, 'snapshots'), { recursive: true })
-  }
-  expect(await countDocuments(join(root, 'one'))).toBe(35)
-  await expect(countDocuments(join(root, 'two'))).rejects.toThrow('it includes entries that are not in the log')
+  mkdirSync(join(root, 'backup'))
+  await backupWal(join(directory, 'log'), join(root, 'backup/log'))
+  await add(20)
+  expect(await countDocuments(join(root, 'backup'))).toBe(35)
 })
 
-it('restores a backup that the writer took, and an archive with the snapshots that were copied', async () => {
-  for (const name of ['archive', 'restored']) mkdirSync(join(root, name))
+it('restores a backup that the writer took, and an archive', async () => {
+  for (const name of ['archive', 'restored', 'backup']) mkdirSync(join(root, name))
   const archive = directoryStore(join(root, 'archive'))
   await using wal = await openWal(join(root, 'log'), { encoding: json() })
   const shipper = await shipWal(wal, archive)
-  const local = snapshotStore(join(root, 'snapshots'))
+  const local = snapshotStore(join(root, SNAPSHOTS))
   const ids = new Set<string>()
   const state = new Map([['tea', ids]])
   for (let n = 1; n <= 35; n++) {
@@ -118,14 +113,12 @@ it('restores a backup that the writer took, and an archive with the snapshots th
     const { retainFrom } = await local.prune(wal, { keep: 1 })
     await shipper.waitForShipped(retainFrom - 1)
     await wal.truncateBefore(retainFrom)
-    const { path } = await local.save(wal, index, state)
-    cpSync(path, join(root, 'restored/snapshots', basename(path)))
+    await local.save(wal, index, state)
   }
   await shipper.close()
   await restoreWal(archive, join(root, 'restored/log'))
   expect(await countDocuments(join(root, 'restored'))).toBe(35)
 
-  await snapshotStore(join(root, 'backup/snapshots')).save(wal, wal.lastIndex, state)
   await wal.backup(join(root, 'backup/log'))
   expect(await countDocuments(join(root, 'backup'))).toBe(35)
 })
