@@ -34,7 +34,8 @@ export async function drill(seed: number): Promise<void> {
   if (oneIn(4)) for (const { kind, message } of (await wal.verify()).findings) assert(kind !== 'snapshot', message)
 
   disk.slow = ({ kind, path }) => {
-    const isSlowStep = kind === 'list' ? path === '/log/consumers' : /^\/copy.*wal$/.test(path) && oneIn(6)
+    // backupWal() starts over if retention overtakes it, so it would give up if every attempt were slow.
+    const isSlowStep = kind === 'list' ? path === '/log/consumers' && oneIn(2) : /^\/copy.*wal$/.test(path) && oneIn(6)
     return isSlowStep ? waitForReplacedSnapshots() : delay()
   }
   let image: SimulatedFileSystem | undefined
