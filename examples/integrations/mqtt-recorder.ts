@@ -286,7 +286,7 @@ function refuseEarlyAcknowledgement({ cmd }: mqtt.Packet): void {
 //   It also repeats the queue of that save, so the log's keys must outlast `autosave_interval` (30 minutes by default).
 //   Above about 130 messages a second, that needs a larger bound than 64 MiB.
 // - Only the messages that the broker sends without waiting for an acknowledgement can share an fsync. Mosquitto 2.0.20
-//   sends 20. With 10 ms for each fsync, we then store about 700 messages a second. For more, raise its
+//   sends 20. With 10 ms for each fsync, we then store about 640 messages a second. For more, raise its
 //   `max_inflight_messages`. Do not set `receiveMaximum` in connect(), because mochi-mqtt 2.7.9 then loses messages.
 // - Alert on "message rejected". 16 MiB keep the last 65,000 or more, and only the first 4 MiB of a larger message.
 //   To read them, run `npx walrus-wal cat DIRECTORY/rejected`. To store them, correct the schema, stop the recorder,
