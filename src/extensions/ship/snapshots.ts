@@ -59,6 +59,14 @@ export function oldestSnapshotFrom({ snapshots = [], base, sequence }: RestorePo
   return minimum([sequence, ...snapshots.map(([, snapshot]) => snapshot?.sequence ?? base)])
 }
 
+/** Whether pruning has deleted the snapshot. If a moment of the window needs it, the store has lost it instead. */
+export async function wasPruned(archive: Archive, snapshot: SnapshotRef): Promise<boolean> {
+  const marker = archive.markers.at(-1)
+  if (marker === undefined || (await findMissingPart(archive, snapshot)) === undefined) return false
+  const oldest = await archive.pointAt(marker.time)
+  return oldest !== undefined && snapshot.sequence < oldestSnapshotFrom(oldest)
+}
+
 /** Unlike fitOf(), needs only the newest epochs, which is all that a point has. They show if an older one was truncated. */
 export function isInHistory(position: Position, epochs: readonly Epoch[]): boolean {
   const { index, epochCounter: counter } = position

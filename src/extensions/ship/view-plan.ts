@@ -5,7 +5,15 @@ import { viewHoldName } from '../../core/view-name.js'
 import type { Archive } from './archive.js'
 import type { RestorePoint, SnapshotRef } from './object.js'
 import { type Plan, planFullHistory, truncatePlan } from './plan.js'
-import { isInHistory, RECOVERY_GUIDE, SNAPSHOTS_PREFIX, snapshotsFor, type ViewLoss, viewsOf } from './snapshots.js'
+import {
+  isInHistory,
+  RECOVERY_GUIDE,
+  SNAPSHOTS_PREFIX,
+  snapshotsFor,
+  type ViewLoss,
+  viewsOf,
+  wasPruned,
+} from './snapshots.js'
 import { StoreError } from './store.js'
 
 type Checkpoints = RestorePoint['consumers']
@@ -28,6 +36,7 @@ export async function planViews(
 ): Promise<{ plan: Plan; views: PlannedView[] }> {
   const names = viewsOf({ ...selected.point, consumers })
   const checkpoints = new Map(consumers)
+  const newestSnapshots = new Map(selected.point.snapshots)
 
   let plan = selected
   const snapshots = new Map<string, SnapshotRef>()
@@ -41,7 +50,8 @@ export async function planViews(
 
   const views = names.map((name): PlannedView => {
     const snapshot = snapshots.get(name)
-    if (canReplay(plan, snapshot, checkpoints.has(viewHoldName(name)))) return { name, snapshot, loss: undefined }
+    const hasSaved = checkpoints.has(viewHoldName(name)) || Boolean(newestSnapshots.get(name))
+    if (canReplay(plan, snapshot, hasSaved)) return { name, snapshot, loss: undefined }
     const reason = snapshot
       ? `entries after its snapshot at index ${snapshot.position.index} may be erased or missing`
       : 'the archive has no snapshot that fits this state'
@@ -56,12 +66,16 @@ function ignoreRefusal(error: unknown): undefined {
   throw error
 }
 
-/** A state that ends before its point can precede the point's snapshot. It then gets that of an earlier point. */
+/**
+ * A state that ends before its point can precede the point's snapshot. It then gets that of an earlier point, unless
+ * that was pruned.
+ */
 async function findSnapshot(archive: Archive, plan: Plan, view: string): Promise<SnapshotRef | undefined> {
   for (let point: RestorePoint | undefined = plan.point; point !== undefined; ) {
     const snapshot: SnapshotRef | null | undefined = snapshotsFor(plan.point, point).get(view)
     if (!snapshot) break
-    if (snapshot.position.index <= plan.lastIndex && isInHistory(snapshot.position, plan.point.epochs)) return snapshot
+    if (snapshot.position.index <= plan.lastIndex && isInHistory(snapshot.position, plan.point.epochs))
+      return point !== plan.point && (await wasPruned(archive, snapshot)) ? undefined : snapshot
     point = await archive.findPoint(Math.min(snapshot.sequence, point.sequence - 1), 'backward')
   }
   return undefined
@@ -79,7 +93,7 @@ async function extendTo(archive: Archive, plan: Plan, firstIndex: number): Promi
 }
 
 /** Whether the plan has every entry that the view may have counted after `snapshot`, or since the log began. */
-function canReplay(plan: Plan, snapshot: SnapshotRef | undefined, hasHold: boolean): boolean {
+function canReplay(plan: Plan, snapshot: SnapshotRef | undefined, hasSaved: boolean): boolean {
   const { point, segments, firstIndex, lastIndex, missing } = plan
   const snapshotIndex = snapshot?.position.index
   // A salvage leaves these entries out.
@@ -89,7 +103,7 @@ function canReplay(plan: Plan, snapshot: SnapshotRef | undefined, hasHold: boole
   const lastWithStubs = segments.flatMap(({ extents }) => extents).findLast(each => each.stubsBefore !== undefined)
   const followsErasures = snapshot !== undefined && snapshot.erasures === point.erasures
   const lastErasedIndex = followsErasures ? 0 : Math.min(lastWithStubs?.end.lastIndex ?? 0, lastIndex)
-  const holdIndex = hasHold || snapshot !== undefined ? Infinity : undefined
+  const holdIndex = hasSaved ? Infinity : undefined
   return canRebuildView({ firstIndex, epochs: point.epochs, lastErasedIndex }, { snapshotIndex, holdIndex })
 }
 

@@ -362,6 +362,71 @@ describe('pruning', () => {
   })
 })
 
+describe('a restore by an index from before the pruned window', () => {
+  /** The archive has every entry, and the snapshots at 10 and 20. */
+  async function logWithTwoSnapshots() {
+    const log = await logForViews()
+    for (const revision of [1, 2]) {
+      await fill(log.wal, 10)
+      await log.save(`revision ${revision}`, revision)
+      await log.settle()
+      await log.fixture.timestamp()
+    }
+    return log
+  }
+
+  it('does not name a view whose snapshot was pruned if the log can rebuild it', async () => {
+    const { fixture, store, parts } = await logWithTwoSnapshots()
+    await pruneArchive(store, { maxAgeMs: 1 })
+    expect(parts()).toHaveLength(1)
+
+    const { directory, ...report } = await fixture.restore({ index: 15 })
+    expect(report).toMatchObject({ firstIndex: 1, lastIndex: 15, lostViews: [] })
+    expect((await fixture.open({ directory })).consumers()).toEqual([])
+  })
+
+  it('names that view if the log has deleted entries, and restores none of those for it', async () => {
+    const { fixture, store, trim } = await logWithTwoSnapshots()
+    await trim(14)
+    await pruneArchive(store, { maxAgeMs: 1 })
+    expect(await fixture.restore({ index: 15 })).toMatchObject({ firstIndex: 14, lostViews: ['daily'] })
+  })
+
+  it('uses a snapshot that pruning has spared for the sake of another view', async () => {
+    const { fixture, wal, store, save, settle, restoredState } = await logForViews()
+    await snapshotStore(`${wal.directory}/snapshots/other`, { fileSystem: fixture.fs }).save(wal, 0, 'other')
+    for (const revision of [1, 2, 3]) {
+      await fill(wal, 10)
+      await save(`revision ${revision}`, revision).then(settle)
+    }
+    await pruneArchive(store, { maxAgeMs: 1 })
+    expect(await restoredState({ index: 25 }, 2)).toBe('revision 2')
+  })
+
+  it.each([true, false])('names a view that may have counted an erased entry (with a hold: %s)', async hasHold => {
+    const { fixture, wal, store, snapshotsOf, save, erase, settle } = await logForViews(REFRESH)
+    const saveAs = (revision: number) =>
+      hasHold ? save('one order', revision) : snapshotsOf(wal, revision).save(wal, wal.lastIndex, 'one order')
+    await erase(() => saveAs(1))
+    for (const revision of [2, 3]) {
+      await fill(wal, 10)
+      await saveAs(revision).then(settle)
+    }
+    await pruneArchive(store, { maxAgeMs: 1 })
+    expect(await fixture.restore({ index: 15 })).toMatchObject({ firstIndex: 1, lostViews: ['daily'] })
+  })
+
+  it('differs from one within the window, which names a view whose snapshot is missing', async () => {
+    const { fixture, wal, store, save, settle, parts } = await logWithTwoSnapshots()
+    await pruneArchive(store, { maxAgeMs: 1 })
+    await fixture.timestamp()
+    await fill(wal, 10)
+    await save('revision 3', 3).then(settle)
+    store.objects.delete(parts()[0]!)
+    expect(await fixture.restore({ index: 25 })).toMatchObject({ firstIndex: 1, lostViews: ['daily'] })
+  })
+})
+
 describe('a lost view', () => {
   it.each(['corrupt', 'refused', 'misconfigured'] as const)('stays reported after a restore (%s)', async kind => {
     const { fixture, store, corruptParts } = await logWithView()
