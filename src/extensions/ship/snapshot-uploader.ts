@@ -179,21 +179,27 @@ export class SnapshotUploader {
       const position = parsePosition(metadata.position)!
       if (fitOf(metadata, extent) === 'foreign' || !isInHistory(position, epochs)) continue
 
-      const erasures = this.#erasuresBefore(view, position, moment.log)
+      // A new view skips the erased entries, but a replay from the archive may still find them.
+      const precedesErasure = this.#precedesErasure(position, moment.log)
+      const erasures = this.#erasuresBefore(view, position, precedesErasure)
       // A new epoch means a truncation or a restart, which may bring other code or a corrected state.
-      const context = JSON.stringify([metadata.revision, metadata.encoding, epochs.at(-1)!.id, erasures])
+      const epochId = epochs.at(-1)!.id
+      const context = JSON.stringify([metadata.revision, metadata.encoding, epochId, erasures, precedesErasure])
       return { path, position, erasures, context, moment }
     }
     throw new Error(`No snapshot is intact and fits the log. See ${RECOVERY_GUIDE}`)
   }
 
-  /** With `upTo`, compact() can pass a view's hold. The last erasure may then have removed entries after its snapshot. */
-  #erasuresBefore(view: TrackedView, { index }: Position, { manifest }: FollowView): number | null {
+  /** Whether the last erasure may have removed entries after a snapshot. With `upTo`, compact() can pass a view's hold. */
+  #precedesErasure({ index }: Position, { manifest }: FollowView): boolean {
+    return index < Math.min(this.#erasure!.lastIndex, manifest.compactedIndex ?? 0)
+  }
+
+  #erasuresBefore(view: TrackedView, { index }: Position, precedesErasure: boolean): number | null {
     // The view has lost a newer snapshot, so any erasure may have passed this one, even before the log was restored.
     if (hasLostState({ snapshotIndex: index, holdIndex: view.holdIndex })) return null
-    const { count, lastIndex } = this.#erasure!
-    if (view.erasuresAtCreation === count) return count
-    return index < Math.min(lastIndex, manifest.compactedIndex ?? 0) ? count - 1 : count
+    const { count } = this.#erasure!
+    return precedesErasure && view.erasuresAtCreation !== count ? count - 1 : count
   }
 
   async #uploadDue(): Promise<void> {

@@ -77,6 +77,16 @@ describe("a view's snapshot", () => {
     expect(await restoredState()).toBe('one order')
   })
 
+  it('is replaced once a new view has passed the erased entries that the archive still has', async () => {
+    const { wal, snapshotsOf, erase, save, settle, restoredState } = await logForViews()
+    await erase()
+    await snapshotsOf(wal).save(wal, 0, 'initial')
+    await settle()
+    await save('no order')
+    await settle()
+    expect(await restoredState()).toBe('no order')
+  })
+
   it.each(['checksum', 'garbage', 'not a file'])('does not stop the shipper if it is unusable (%s)', async kind => {
     const { fixture, wal, shipper, settle, store, save, trim, restoredState } = await logWithView()
     await fill(wal, 10)
