@@ -140,7 +140,7 @@ export class SnapshotUploader {
     }
 
     if (this.#running !== undefined || ![...this.#views.values()].some(isDue)) return
-    this.#running = this.#uploadDue().finally(() => {
+    this.#running = this.#uploadDue(previous).finally(() => {
       this.#running = undefined
     })
   }
@@ -202,8 +202,11 @@ export class SnapshotUploader {
     return precedesErasure && view.erasuresAtCreation !== count ? count - 1 : count
   }
 
-  async #uploadDue(): Promise<void> {
-    for (const view of this.#views.values()) {
+  /** After a restart every view is due, and a short job may not get to all. So the longest wait goes first. */
+  async #uploadDue(previous: RestorePoint | undefined): Promise<void> {
+    const archived = new Map(previous?.snapshots)
+    const lastUpload = ({ name }: TrackedView) => archived.get(name)?.sequence ?? 0
+    for (const view of [...this.#views.values()].sort((a, b) => lastUpload(a) - lastUpload(b))) {
       if (!isDue(view) || this.#uploads.has(view)) continue
       const refusal = deferred<void>()
       const upload = this.#tryUpload(view, refusal.resolve).finally(() => this.#uploads.delete(view))

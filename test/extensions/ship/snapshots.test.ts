@@ -238,6 +238,26 @@ describe('the upload of a snapshot', () => {
     expect((await fixture.restore()).lostViews).toEqual(['daily'])
   })
 
+  it('reaches every view in turn if each job has time for only one', async () => {
+    const { fixture, wal, shipper, store } = await logForViews()
+    await shipper.close()
+    const views = ['daily', 'monthly', 'weekly']
+    for (const view of views)
+      await snapshotStore(`${wal.directory}/snapshots/${view}`, { fileSystem: fixture.fs }).save(wal, 0, view)
+
+    const logger = { debug: vi.fn(), info: vi.fn(), warn: vi.fn(), error: vi.fn() }
+    for (let job = 0; job < 2 * views.length; job++) {
+      let uploads = 0
+      store.before = ({ kind, name }) =>
+        kind === 'put' && name.startsWith('snapshots/') && ++uploads > 1 && new Promise(() => {})
+      const restarted = await fixture.ship(wal, { logger })
+      await fixture.advanceUntil(() => uploads > 1)
+      await restarted.flush()
+      fixture.kill(restarted)
+    }
+    expect(logger.info.mock.calls.flatMap(([{ view }]) => view ?? [])).toEqual([...views, ...views])
+  })
+
   it('gets more time with each attempt, so that it ends on a slow link', async () => {
     const { fixture, wal, shipper, store, save, logger, restoredState } = await logForViews()
     store.before = ({ kind, name }) =>
