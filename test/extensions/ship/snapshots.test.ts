@@ -1,7 +1,7 @@
 import { describe, expect, it, vi } from 'vitest'
 import { pruneArchive, StoreError, verifyArchive } from '../../../src/extensions/ship/index.js'
 import { decodeHeader, ObjectCodec } from '../../../src/extensions/ship/object.js'
-import { health, snapshotStore } from '../../../src/index.js'
+import { followWal, health, snapshotStore, text } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { DAY_MS, fill, shipEach } from './fixture.js'
 import { HOLD, logForViews, logWithView, REFRESH } from './view-fixture.js'
@@ -45,6 +45,24 @@ describe("a view's snapshot", () => {
     await shipper.close()
     await save('corrected')
     await (await fixture.ship(wal)).close()
+    expect(await restoredState()).toBe('corrected')
+  })
+
+  it("is uploaded again by a follower's shipper once the restarted writer has appended", async () => {
+    const { fixture, wal, shipper, snapshotsOf, restoredState } = await logWithView()
+    await shipper.close()
+    const follower = fixture.track(await followWal(wal.directory, { encoding: text(), fileSystem: fixture.fs }))
+    const logger = { debug: vi.fn(), info: vi.fn(), warn: vi.fn(), error: vi.fn() }
+    const beside = await fixture.ship(follower, { logger })
+    const uploads = () => logger.info.mock.calls.filter(([, message]) => message === 'snapshot archived').length
+    await fixture.advanceUntil(() => uploads() === 1)
+
+    await snapshotsOf(wal).save(wal, await wal.append('last'), 'corrected')
+    await wal.close()
+    await fill(await fixture.open({ directory: wal.directory }), 1)
+    await follower.catchUp()
+    await beside.flush()
+    await fixture.advanceUntil(() => uploads() === 2)
     expect(await restoredState()).toBe('corrected')
   })
 
