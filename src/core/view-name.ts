@@ -14,7 +14,7 @@ export function viewOfHold(name: string): string | undefined {
 
 /** For someone who wants a view to release its entries. */
 export function viewAdvice(view: string): string {
-  return `The view '${view}' of scanLog() cannot start without the entries that it has not saved. Subscribe to it, so that it saves. ${retiringAdvice(view)}`
+  return `The view '${view}' of scanLog() cannot start without the entries that it has not saved. Subscribe to it if it is not running, so that it saves. ${retiringAdvice(view)}`
 }
 
 /** The name is unlisted first, because a listed name without a checkpoint holds every entry. */
