@@ -3,14 +3,12 @@ import { listConsumers } from '../../checkpoints/checkpoint-directory.js'
 import { readCheckpoint } from '../../checkpoints/checkpoint-file.js'
 import { canRebuildView, type RemainingEntries } from '../../core/lost-view.js'
 import type { Finding } from '../../core/types/reports.js'
-import { viewHoldName, viewOfHold } from '../../core/view-name.js'
+import { VIEWS_GUIDE, viewHoldName, viewOfHold } from '../../core/view-name.js'
 import type { FileSystem } from '../../file-system/types.js'
 import { CONSUMERS_NAME } from '../model/name.js'
 import { type OpenSnapshot, type OpenSnapshots, snapshotFinding } from './open-snapshots.js'
 import { fitOf, type LogExtent } from './snapshot-fit.js'
 import { viewDirectory } from './snapshot-folder.js'
-
-const GUIDE = 'walrus-wal/docs/guides/projections.md#recovering-a-view'
 
 /** What a log stores of its views. */
 export interface StoredViews {
@@ -49,7 +47,7 @@ export function findLostViews(stored: StoredViews, log: LogOfViews): { lostViews
     const problem = problemOf(view, stored, log)
     if (problem === undefined) continue
     lostViews.push(view)
-    findings.push(snapshotFinding(viewDirectory(directory, view), `${problem} See ${GUIDE}`))
+    findings.push(snapshotFinding(viewDirectory(directory, view), `${problem} See ${VIEWS_GUIDE}#recovering-a-view`))
   }
   return { lostViews, findings }
 }
