@@ -196,7 +196,7 @@ export class Service {
     await shipper.close()
   }
 
-  /** The first 'gap' event can come before shipWal() resolves, so a listener would miss it. */
+  /** A listener would miss the gap of a shipper that is killed before shipWal() resolves. */
   #gapLogger(): Logger {
     const { logger } = this.readOptions
     const error: Logger['error'] = (fields, message) => {
