@@ -98,6 +98,8 @@ function canReplay(plan: Plan, snapshot: SnapshotRef | undefined, hasSaved: bool
   const snapshotIndex = snapshot?.position.index
   // A salvage leaves these entries out.
   if (missing.some(range => range.lastIndex >= (snapshotIndex ?? 0))) return false
+  // The archive can still have entries that the log had erased before the view was built. A rebuild would count them.
+  if (snapshot === undefined && hasSaved && point.erasures) return false
 
   // The metadata shows only which extents have stubs, so this assumes that they are at the extent's end.
   const lastWithStubs = segments.flatMap(({ extents }) => extents).findLast(each => each.stubsBefore !== undefined)

@@ -464,6 +464,17 @@ describe('a restore by an index from before the pruned window', () => {
     expect(await fixture.restore({ index: 15 })).toMatchObject({ firstIndex: 1, lostViews: ['daily'] })
   })
 
+  it('names a view that may have skipped erased entries which the archive still has', async () => {
+    const { fixture, wal, store, save, erase, settle } = await logForViews()
+    await erase()
+    for (const revision of [1, 2]) {
+      await fill(wal, 10)
+      await save('no order', revision).then(settle)
+    }
+    await pruneArchive(store, { maxAgeMs: 1 })
+    expect(await fixture.restore({ index: 15 })).toMatchObject({ firstIndex: 1, lostViews: ['daily'] })
+  })
+
   it('differs from one within the window, which names a view whose snapshot is missing', async () => {
     const { fixture, wal, store, save, settle, parts } = await logWithTwoSnapshots()
     await pruneArchive(store, { maxAgeMs: 1 })
