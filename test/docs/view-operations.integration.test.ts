@@ -137,7 +137,7 @@ it('rebuilds a lost view without the erased entries only after the commands that
 
 describe('undoing a bad deploy', () => {
   const heading = 'Undo a bad deploy'
-  const [restoreGood, replaceView, restoreHistory, takeOver] = commandsOf(heading)
+  const [restoreGood, replaceView, restoreHistory, takeOver, goBack] = commandsOf(heading)
 
   it('needs only a backup while the log has the entries after it', async () => {
     await sell(MANY)
@@ -156,6 +156,21 @@ describe('undoing a bad deploy', () => {
 
     await shell(`set +e\n${replaceView}`)
     expect(await sell(1)).toBe(MANY + 1)
+  })
+
+  it('goes back to the wrong totals if the archive has a gap', async () => {
+    await sell(MANY, { ships: true })
+    await shell('npx walrus-wal backup sales good')
+    const { name } = (await inspectWal(`${cwd}/sales`)).consumers.find(({ name }) => name.includes('shipper'))!
+    await shell(`npx walrus-wal consumers delete sales ${name}`)
+    await sell(MANY)
+    const wrongTotal = await sell(MANY, { ships: true, countsTwice: true })
+
+    await expect(shell(replaceView!)).rejects.toMatchObject({ code: 3 })
+    await shell(`set +e\n${restoreHistory!.replace('--index N', `--index ${await lastDeletedIndex()}`)}`)
+    await expect(runScriptOf(heading)).rejects.toThrow('WAL_TRUNCATED')
+    await shell(goBack!.replace('old-XXXXXX', 'old-*'))
+    expect(await sell(0, { countsTwice: true })).toBe(wrongTotal)
   })
 
   it('recomputes the view from the archive, which then has the corrected state', async () => {
