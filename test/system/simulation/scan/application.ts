@@ -245,8 +245,9 @@ class Program {
     await this.#wal.compact()
   }
 
+  /** A slow `evolve` can move the clock past `fullUntil` before the timer that frees the space has run. */
   get #isDiskFull(): boolean {
-    return clock.now <= this.#disk.fullUntil
+    return clock.now <= this.#disk.fullUntil || this.#disk.fileSystem.capacityBytes !== Infinity
   }
 
   get #canTruncate(): boolean {
