@@ -3,6 +3,7 @@ import { pruneArchive, StoreError, verifyArchive } from '../../../src/extensions
 import { decodeHeader, ObjectCodec } from '../../../src/extensions/ship/object.js'
 import { followWal, health, snapshotStore, text } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
+import { fakeLogger } from '../../helpers/fake-logger.js'
 import { DAY_MS, fill, shipEach } from './fixture.js'
 import { HOLD, logForViews, logWithView, REFRESH } from './view-fixture.js'
 
@@ -52,9 +53,9 @@ describe("a view's snapshot", () => {
     const { fixture, wal, shipper, snapshotsOf, restoredState } = await logWithView()
     await shipper.close()
     const follower = fixture.track(await followWal(wal.directory, { encoding: text(), fileSystem: fixture.fs }))
-    const logger = { debug: vi.fn(), info: vi.fn(), warn: vi.fn(), error: vi.fn() }
+    const { logger, lines } = fakeLogger()
     const beside = await fixture.ship(follower, { logger })
-    const uploads = () => logger.info.mock.calls.filter(([, message]) => message === 'snapshot archived').length
+    const uploads = () => lines.filter(({ message }) => message === 'snapshot archived').length
     await fixture.advanceUntil(() => uploads() === 1)
 
     await snapshotsOf(wal).save(wal, await wal.append('last'), 'corrected')
@@ -263,7 +264,7 @@ describe('the upload of a snapshot', () => {
     for (const view of views)
       await snapshotStore(`${wal.directory}/snapshots/${view}`, { fileSystem: fixture.fs }).save(wal, 0, view)
 
-    const logger = { debug: vi.fn(), info: vi.fn(), warn: vi.fn(), error: vi.fn() }
+    const { logger, lines } = fakeLogger()
     for (let job = 0; job < 2 * views.length; job++) {
       let uploads = 0
       store.before = ({ kind, name }) =>
@@ -273,7 +274,7 @@ describe('the upload of a snapshot', () => {
       await restarted.flush()
       fixture.kill(restarted)
     }
-    expect(logger.info.mock.calls.flatMap(([{ view }]) => view ?? [])).toEqual([...views, ...views])
+    expect(lines.flatMap(({ view }) => view ?? [])).toEqual([...views, ...views])
   })
 
   it('gets more time with each attempt, so that it ends on a slow link', async () => {
