@@ -441,6 +441,15 @@ describe('a restore by an index from before the pruned window', () => {
     expect(await fixture.restore({ index: 15 })).toMatchObject({ firstIndex: 14, lostViews: ['daily'] })
   })
 
+  it('uses a snapshot that pruning could not delete', async () => {
+    const { store, restoredState } = await logWithTwoSnapshots()
+    store.before = ({ kind }) => {
+      if (kind === 'delete') throw new StoreError('retained', 'the object is locked')
+    }
+    await expect(pruneArchive(store, { maxAgeMs: 1 })).rejects.toThrow('the object is locked')
+    expect(await restoredState({ index: 15 }, 1)).toBe('revision 1')
+  })
+
   it('uses a snapshot that pruning has spared for the sake of another view', async () => {
     const { fixture, wal, store, save, settle, restoredState } = await logForViews()
     await snapshotStore(`${wal.directory}/snapshots/other`, { fileSystem: fixture.fs }).save(wal, 0, 'other')
