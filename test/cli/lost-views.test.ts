@@ -1,6 +1,6 @@
 import { mkdirSync, readdirSync, readFileSync, renameSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
 import { firstValueFrom } from 'rxjs'
-import { beforeEach, expect, it } from 'vitest'
+import { beforeEach, describe, expect, it } from 'vitest'
 import { json, openWal, type Wal } from '../../src/index.js'
 import { scanLog } from '../../src/rxjs.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
@@ -86,6 +86,35 @@ it('every command names a lost view, and none refuses to copy the entries', asyn
     expect(status, command).toBe(expected)
     expect(out + err, command).toContain('snapshots/orders has no snapshot that fits')
   }
+})
+
+describe.each([
+  ['deleted', () => rmSync('log/snapshots', { recursive: true })],
+  ['damaged', () => snapshots().map(name => truncateSync(`${FOLDER}/${name}`, 30))],
+])('ship --once with a view whose snapshots are %s', (_, loseSnapshots) => {
+  const warning = { status: 3, err: expect.stringContaining("the view 'orders' is not") }
+  beforeEach(() => mkdirSync('archive'))
+
+  it('ships the entries, and exits with 3 until the view is retired', async () => {
+    loseSnapshots()
+    expect(await walrus('ship log archive --once')).toMatchObject(warning)
+    expect(await walrus('ship log archive --once')).toMatchObject(warning)
+    expect(await walrus('restore archive restored')).toMatchObject({ status: 3 })
+    expect((await walrus('cat restored')).out).toContain('fourth')
+
+    rmSync('log/snapshots', { recursive: true, force: true })
+    expect(await walrus('consumers delete log walrus.view.orders')).toMatchObject({ status: 0 })
+    expect(await walrus('ship log archive --once')).toMatchObject({ status: 0 })
+  })
+
+  it('exits with 3, and leaves the last upload for a restore', async () => {
+    expect(await walrus('ship log archive --once')).toMatchObject({ status: 0 })
+    loseSnapshots()
+    await walrus('append log', '"fifth"\n')
+    expect(await walrus('ship log archive --once')).toMatchObject(warning)
+    expect(await walrus('restore archive restored --promote')).toMatchObject({ status: 0 })
+    expect(await countIn('restored')).toBe(5)
+  })
 })
 
 it('doctor reports a view without snapshots only once the log has erased entries', async () => {

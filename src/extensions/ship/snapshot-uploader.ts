@@ -67,6 +67,8 @@ interface TrackedView {
   newest?: LocalSnapshot | undefined
   /** The last upload of this shipper. */
   uploaded?: { source: LocalSnapshot; ref: SnapshotRef; status: 'stored' | 'named' | 'lost' }
+  /** Whether a restore point has named any upload of this shipper. */
+  wasArchived?: boolean
   problem?: string | undefined
 }
 
@@ -83,6 +85,8 @@ export class SnapshotUploader {
   readonly #views = new Map<string, TrackedView>()
   /** The views that have a hold and an archived snapshot, but whose own files are gone. */
   #missingViews: string[] = []
+  /** The views that the newest restore point lists or has a hold for. */
+  #viewsOfPoint: string[] = []
   /** The log's count of erasures at the last check, and its last index when that count was first seen. */
   #erasure: { count: number; lastIndex: number } | undefined
   /** The pass over the views that are due. */
@@ -105,6 +109,11 @@ export class SnapshotUploader {
   get pendingViews(): string[] {
     const pending = [...this.#views.values()].filter(view => view.uploaded?.status !== 'named' || isDue(view))
     return pending.map(({ name }) => name)
+  }
+
+  /** The views of which this shipper has archived no snapshot. On a busy log, the others can be pending again. */
+  get unarchivedViews(): string[] {
+    return this.#viewsOfPoint.filter(name => !this.#views.get(name)?.wasArchived)
   }
 
   /** Whether an upload has ended, and takes effect with the next restore point. */
@@ -277,16 +286,19 @@ export class SnapshotUploader {
     }
 
     this.#missingViews = [...snapshots.keys()].filter(name => !this.#views.has(name))
-    return { ...point, base, consumers: [...consumers], snapshots: [...snapshots] }
+    const result = { ...point, base, consumers: [...consumers], snapshots: [...snapshots] }
+    this.#viewsOfPoint = viewsOf(result)
+    return result
   }
 
   /** Must be called once a restorable point is stored. */
   confirm({ snapshots = [] }: RestorePoint): void {
-    for (const [view, ref] of snapshots) {
-      const uploaded = this.#views.get(view)?.uploaded
-      if (uploaded?.status !== 'stored' || uploaded.ref !== ref) continue
-      uploaded.status = 'named'
-      this.#config.log('info', { view, index: ref.position.index }, 'snapshot archived')
+    for (const [name, ref] of snapshots) {
+      const view = this.#views.get(name)
+      if (view?.uploaded?.status !== 'stored' || view.uploaded.ref !== ref) continue
+      view.uploaded.status = 'named'
+      view.wasArchived = true
+      this.#config.log('info', { view: name, index: ref.position.index }, 'snapshot archived')
     }
   }
 
