@@ -249,7 +249,7 @@ export class SnapshotUploader {
 
   #skip(view: TrackedView, path: string, reason: string): void {
     view.corruptPaths.push(path)
-    this.#config.log('warn', { path, reason }, 'snapshot skipped')
+    this.#config.log('warn', { view: view.name, path, reason }, 'snapshot skipped')
   }
 
   #report(view: TrackedView, error: unknown): void {
