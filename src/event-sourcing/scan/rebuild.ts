@@ -69,7 +69,7 @@ export class RebuildCheck<T, State> {
     const ifRenamed = `The existing views are ${others}. If you have renamed one of them, see ${VIEWS_GUIDE}#renaming-a-view.`
     const ifLost =
       this.#view.directory === undefined
-        ? `If its files are lost, restore a backup, as ${VIEWS_GUIDE}#recovering-a-view shows.`
+        ? `If its files are lost, see ${VIEWS_GUIDE}#recovering-a-view before you restore a backup, which lacks the newer entries.`
         : 'No backup of the log includes that folder. Copy it from another host or process that runs this view, or from your own backup. After a move to JetStream, see walrus-wal/docs/guides/jetstream.md#move-a-view-of-scanlog.'
     const ifNew = `Only if the view has never run, and may leave out the deleted entries, save its first snapshot as ${VIEWS_GUIDE}#adding-a-view-later shows.`
 
@@ -92,7 +92,7 @@ export class RebuildCheck<T, State> {
     // The older snapshot may be the only record of earlier entries.
     const ifOlder =
       snapshotIndex === undefined ? '' : ` Then move that folder back, to continue from index ${snapshotIndex}.`
-    const message = `The view '${name}' has lost its newest snapshot, and the log in ${this.#wal.directory} cannot rebuild it: entry ${index}, which it may have counted, was erased. Restore a backup. Only if the view may leave out the erased entries, move ${snapshots.directory} out of the log, and delete the consumer '${this.#hold.name}'.${ifOlder} See ${VIEWS_GUIDE}#recovering-a-view`
+    const message = `The view '${name}' has lost its newest snapshot, and the log in ${this.#wal.directory} cannot rebuild it: entry ${index}, which it may have counted, was erased. Take the view from a backup or the archive. Only if the view may leave out the erased entries, move ${snapshots.directory} out of the log, and delete the consumer '${this.#hold.name}'.${ifOlder} See ${VIEWS_GUIDE}#recovering-a-view`
     return new WalError('WAL_ERASED', message, { index })
   }
 }
