@@ -135,6 +135,20 @@ it('rebuilds a lost view without the erased entries only after the commands that
   expect(await sell(0, { views })).toBe(5)
 })
 
+it('replaces a log that has lost a view from its archive, also a second time', async () => {
+  const [ship, , restore] = commandsOf('Replace the log from its archive')
+  for (const round of [1, 2]) {
+    await sell(MANY, { ships: true })
+    await sell(5)
+    await shell('rm -r sales/snapshots/totals; npx walrus-wal verify-archive archive --full')
+
+    await expect(shell(ship!)).rejects.toMatchObject({ code: 3 })
+    await shell(restore!)
+    expect(await sell(0, { ships: true })).toBe(round * (MANY + 5))
+  }
+  expect(await shell('ls damaged-*/sales/manifest')).toMatch(/^(.+\n){2}$/)
+})
+
 describe('undoing a bad deploy', () => {
   const heading = 'Undo a bad deploy'
   const [restoreGood, replaceView, restoreHistory, takeOver, goBack] = commandsOf(heading)
