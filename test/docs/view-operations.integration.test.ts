@@ -140,9 +140,10 @@ it('replaces a log that has lost a view from its archive, also a second time', a
   for (const round of [1, 2]) {
     await sell(MANY, { ships: true })
     await sell(5)
-    await shell('rm -r sales/snapshots/totals; npx walrus-wal verify-archive archive --full')
+    await shell('rm -r sales/snapshots/totals')
 
     await expect(shell(ship!)).rejects.toMatchObject({ code: 3 })
+    await shell('npx walrus-wal verify-archive archive --full')
     await shell(restore!)
     expect(await sell(0, { ships: true })).toBe(round * (MANY + 5))
   }
