@@ -180,8 +180,8 @@ it.each([['projections/postgres-view.ts', 'projections.md']])('prints the tested
   expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))
 })
 
-it('gives the true line counts of the compared programs in performance.md', () => {
-  const cells = readProjectFile('docs/reference/performance.md').matchAll(
+it('gives the true line counts of the compared programs in the benchmark results', () => {
+  const cells = readProjectFile('bench/results/README.md').matchAll(
     /\[(\d+)\]\([./]+examples\/(comparison\/.+?)\.ts\)/g,
   )
   const stated = Object.fromEntries(Array.from(cells, ([, count, name]) => [name, Number(count)]))
