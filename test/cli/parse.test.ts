@@ -1,0 +1,29 @@
+import { expect, it } from 'vitest'
+import { maxAge, time } from '../../src/cli/parse.js'
+
+it.each(['6m', '1.5m', '6m15d', '15d6m', '6m12h'])('refuses to delete beyond %s, which could mean months', text => {
+  expect(() => maxAge(text)).toThrow('months or minutes')
+})
+
+it.each([
+  ['180d', 180 * 86_400_000],
+  ['1h30m', 5_400_000],
+  ['5m30s', 330_000],
+  ['6ms', 6],
+])('takes the age %s', (text, ms) => {
+  expect(maxAge(text)).toBe(ms)
+})
+
+it.each(['2026-03-01 12:00', '2026-03-01T12:00:00.000', '2026-03-01 12', '2026-03-01 ', '2026-03-01 12:00 CST'])(
+  "refuses the time '%s', whose zone is missing or ambiguous",
+  text => {
+    expect(() => time('--at', text)).toThrow('with its zone')
+  },
+)
+
+it.each(['2026-03-01T12:00Z', '2026-03-01 13:00:00+01', '2026-03-01T07:00-05:00', '2026-03-01 12:00 UTC'])(
+  'takes the time %s',
+  text => {
+    expect(time('--at', text)).toBe(Date.UTC(2026, 2, 1, 12))
+  },
+)
