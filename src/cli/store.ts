@@ -1,6 +1,7 @@
 import { readFile, stat } from 'node:fs/promises'
 import { OBJECTS_PREFIX } from '../extensions/ship/archive.js'
 import { directoryStore } from '../extensions/ship/directory-store.js'
+import { OLDER_KEYS } from '../extensions/ship/object.js'
 import { s3 } from '../extensions/ship/s3.js'
 import type { ArchiveStore } from '../extensions/ship/store.js'
 import type { KeySource } from '../extensions/ship/types.js'
@@ -11,7 +12,7 @@ export interface StoreOptions {
   endpoint?: string
   region?: string
   virtualHost?: boolean
-  keyFile?: string
+  keyFile?: string[]
 }
 
 export const S3_FLAGS = ['endpoint', 'region', 'virtualHost'] as const
@@ -38,8 +39,14 @@ export async function isArchive(location: string): Promise<boolean> {
   return location.includes('://') || (await stat(`${location}/${OBJECTS_PREFIX}`).catch(() => undefined)) !== undefined
 }
 
+/** The last key encrypts. A file does not say which id its key has, so every key is tried for an older id. */
 export async function readKey({ keyFile }: StoreOptions): Promise<KeySource | undefined> {
   if (keyFile === undefined) return undefined
+  const keys = await Promise.all(keyFile.map(readKeyFile))
+  return Object.assign(() => keys.at(-1)!, { [OLDER_KEYS]: keys.slice(0, -1) })
+}
+
+async function readKeyFile(keyFile: string): Promise<Buffer> {
   const bytes = await readFile(keyFile).catch(error => {
     // The message has the path, and a user may have passed the key in its place.
     throw new UsageError(`Cannot read --key-file (${error.code}). Pass the path of a file that contains the key`)
@@ -48,5 +55,5 @@ export async function readKey({ keyFile }: StoreOptions): Promise<KeySource | un
   const key = /^[0-9a-f]{64}$/i.test(text) ? Buffer.from(text, 'hex') : bytes
   if (key.length !== 32)
     throw new UsageError(`--key-file must contain 32 bytes or 64 hex digits, but ${keyFile} has ${bytes.length} bytes`)
-  return () => key
+  return key
 }
