@@ -27,17 +27,44 @@ function checkLink(document: string, target: string): string | undefined {
   return `${document}: ${path} has no heading for #${anchor}`
 }
 
+/** Returns the pages that source files name, with their anchors. A message can add an anchor to a constant that holds a page. */
+function pagesCitedBy(programs: string[]): string[] {
+  const constantsOf = (code: string, pattern: RegExp) =>
+    Array.from(code.matchAll(pattern), ([, name, page]) => [name!, page!] as const)
+  const exported = programs.flatMap(code => constantsOf(code, /export const (\w+) = '(\S+\.md)'/g))
+
+  return programs.flatMap(code => {
+    const pages = new Map([...exported, ...constantsOf(code, /const (\w+) = '(\S+\.md)'/g)])
+    const expanded = code.replace(/\$\{(\w+)\}/g, (text, name) => pages.get(name) ?? text)
+    return expanded.match(/\b((docs|findings)\/[\w/-]+|SECURITY)\.md(#[\w-]+)?/g) ?? []
+  })
+}
+
 describe('documentation links', () => {
   it.each(documents)('%s has no broken links', path => {
     const errors = linksOf(readProjectFile(path)).map(target => checkLink(path, target))
     expect(errors.filter(error => error !== undefined)).toEqual([])
   })
 
-  it('in error messages, comments and examples name existing headings', () => {
-    const programs = projectFiles().filter(path => /^(src|examples)\/.+\.ts$/.test(path))
-    const cited = programs.flatMap(path => readProjectFile(path).match(/\bdocs\/[\w/-]+\.md#[\w-]+/g) ?? [])
-    expect(cited).not.toEqual([])
-    expect(cited.flatMap(target => checkLink('README.md', target) ?? [])).toEqual([])
+  it('in error messages, comments and examples name existing pages and headings', () => {
+    const programs = projectFiles()
+      .filter(path => /^(src|examples)\/.+\.ts$/.test(path))
+      .map(readProjectFile)
+    const cited = pagesCitedBy(programs)
+    expect(cited).toContain('SECURITY.md#running-as-root')
+    expect([...new Set(cited)].flatMap(target => checkLink('README.md', target) ?? [])).toEqual([])
+  })
+
+  it('finds a link that a message builds from a constant (control)', () => {
+    const exporter = "export const GUIDE = 'walrus-wal/docs/a.md'"
+    const shadower = "const GUIDE = 'walrus-wal/docs/b.md'\nfail(`See \u0024{GUIDE}#own`)"
+    const importer = 'fail(`See \u0024{GUIDE}#imported.`)'
+    expect(pagesCitedBy([exporter, shadower, importer])).toEqual([
+      'docs/a.md',
+      'docs/b.md',
+      'docs/b.md#own',
+      'docs/a.md#imported',
+    ])
   })
 
   it('have no code in subheadings, because the documentation site leaves it out of their anchors', () => {
