@@ -61,6 +61,9 @@ export const STREAM_FULL = jsonResponse({
 /** The leader's response to any read that fails, whether or not the message exists. */
 export const NO_MESSAGE = jsonResponse({ error: { code: 404, err_code: 10037, description: 'no message found' } })
 
+/** A response that is not retried. */
+export const REFUSED = jsonResponse({ error: { code: 400, err_code: 10003, description: 'bad request' } })
+
 /** Blocks callers of pass() while it is closed. */
 export class Gate {
   isClosed = false
