@@ -6,7 +6,7 @@ const CLI = fromRoot(JSON.parse(readProjectFile('package.json')).bin['walrus-wal
 /** Makes a shell use this Node.js for `node`, and this build for `npx walrus-wal`. */
 export const SHELL_PRELUDE = `node() { '${process.execPath}' "$@"; }\nnpx() { shift; node '${CLI}' "$@"; }`
 
-const PAGES = ['docs/operations/backup.md', 'docs/operations/runbook.md', 'docs/guides/projections.md']
+const PAGES = ['docs/operations/backup.md', 'docs/operations/runbook.md']
 
 /** The text under a heading of one of those pages, up to the next heading. */
 export function sectionOf(heading: string): string {
@@ -17,4 +17,10 @@ export function sectionOf(heading: string): string {
 /** The blocks of shell commands under a heading. */
 export function commandsOf(heading: string): string[] {
   return Array.from(sectionOf(heading).matchAll(/```sh\n(.*?)```/gs), ([, code]) => code!)
+}
+
+/** The first code span after "Run" in the row of the runbook's table of remedies that has this text. */
+export function remedyOf(situation: string): string {
+  const rows = sectionOf('Recover a view').split('\n')
+  return /[Rr]un `(.*?)`/.exec(rows.find(row => row.includes(situation))!)![1]!
 }
