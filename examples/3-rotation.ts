@@ -49,4 +49,4 @@ await wal.close()
 // - After a crash, a sale can be stored without a receipt. If every sale needs one, print them from a consumer.
 // - A crash can also lose a 'rotate' event. If you must process every segment, list them with segments().
 // - If you add `retention`, it can delete a segment before you have processed it.
-//   To hold the segment until then, see docs/guides/streams.md#processing-sealed-segments.
+//   To hold the segment until then, see recipes/sealed-segments.ts.

@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { runNode } from '../helpers/process.js'
 import { fromRoot } from '../helpers/project.js'
-import { recipeCode, sample, writeProgram } from './programs.js'
+import { recipeCode, writeProgram } from './programs.js'
 
 const OPEN_LOG = `
   import * as walrus from 'walrus-wal'
@@ -14,10 +14,9 @@ const seatsServer = readFileSync(fromRoot('examples/event-sourced-service/seats-
 
 /** Each program defines `handle(request, response)`. */
 const PROGRAMS = {
-  'the streams guide': `${OPEN_LOG}
-    import { pipeline } from 'node:stream/promises'
-    ${sample('guides/streams.md', 'function sendLog')}
-    const handle = sendLog`,
+  'the recipe for an export': `${OPEN_LOG}
+    ${recipeCode('export-over-http')}
+    const handle = (request, response) => sendLog(wal, request, response)`,
   'the seat reservation service': `${OPEN_LOG}
     ${seatsServer.replace(/^import .*seats\.js'$/m, '')}
     const handle = (request, response) => sendFeed(wal, request, response)`,
@@ -80,7 +79,7 @@ it.each(Object.entries(PROGRAMS))('%s closes its cursor when a client leaves', a
 
 // Without chunked encoding, an export that fails ends like a complete one.
 it('the export of the streams guide refuses HTTP/1.0', async () => {
-  const cwd = writeProgram(`${PROGRAMS['the streams guide']}
+  const cwd = writeProgram(`${PROGRAMS['the recipe for an export']}
     import * as events from 'node:events'
     import * as http from 'node:http'
     import * as net from 'node:net'

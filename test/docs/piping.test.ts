@@ -11,7 +11,7 @@ import { startProgram } from '../helpers/program.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { walError } from '../helpers/waiting.js'
 import { range } from '../system/contract/fixture.js'
-import { recipeCode, sample, writeProgram } from './programs.js'
+import { recipeCode, writeProgram } from './programs.js'
 
 describe('piping one log into another', () => {
   const track = closeAfterEach()
@@ -153,7 +153,7 @@ describe('the small log for a sink', () => {
 
   it('lets the large log go on during an outage, and delivers every selected line after a kill', async () => {
     const sink = await startSink(() => 503)
-    const code = sample('guides/consumers.md', 'PAGER_URL').split('// Usage')[0]!.replace('1e9', '1 << 18')
+    const code = recipeCode('small-log-for-a-sink').replace('1e9', '1 << 18')
     const cwd = writeProgram(`process.env.PAGER_URL = '${sink.url}'\n${code}${WRITER}`)
     const wait = { timeout: 60_000 }
 

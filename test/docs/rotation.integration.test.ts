@@ -1,9 +1,9 @@
 import { expect, it } from 'vitest'
 import { runNode } from '../helpers/process.js'
-import { sample, writeProgram } from './programs.js'
+import { recipeCode, writeProgram } from './programs.js'
 
 it('processes every segment under retention, however slow the work is', async () => {
-  const recipe = sample('guides/streams.md', 'countSealed').split('// Usage')[0]!
+  const recipe = recipeCode('sealed-segments')
   // The work on the first segment lasts until the writer is far beyond `maxSegments`.
   const cwd = writeProgram(`
     import { setTimeout } from 'node:timers/promises'
@@ -23,7 +23,7 @@ it('processes every segment under retention, however slow the work is', async ()
 })
 
 it('delays an erasure on a quiet log until rotate()', async () => {
-  const recipe = sample('guides/streams.md', 'countSealed').split('// Usage')[0]!
+  const recipe = recipeCode('sealed-segments')
   const cwd = writeProgram(`
     ${recipe.replace('maxEntries: 2', 'maxEntries: 100')}
     await wal.append('word')

@@ -22,7 +22,7 @@ import { IS_SOAK } from '../helpers/tier.js'
 import { sample, writeProgram } from './programs.js'
 import { PAGE, replace, serverCode, startServer } from './request-server.js'
 
-const SCRIPT = /```sh\n(.*?)```/s.exec(readFileSync(fromRoot('docs', PAGE), 'utf8'))![1]!
+const SCRIPT = readFileSync(fromRoot('examples/exactly-once-ingestion/upload.sh'), 'utf8')
 const PARTS = IS_SOAK ? 250 : 10
 const LINES = PARTS * 2000
 const encoding = json<{ item: string }>()

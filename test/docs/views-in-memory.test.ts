@@ -1,31 +1,13 @@
-// The samples of a view in memory must not answer from inside an atomic batch, even while they catch up after a start.
+// The recipe for a view in memory must not answer from inside an atomic batch, even while it catches up after a start.
 import { transformSync } from 'rolldown/utils'
-import { BehaviorSubject, filter, firstValueFrom, map } from 'rxjs'
 import { expect, it, vi } from 'vitest'
 import { isDeletion, json, type Wal } from '../../src/index.js'
-import { observe } from '../../src/rxjs.js'
 import { openLog } from '../helpers/open-log.js'
 import { readProjectFile } from '../helpers/project-files.js'
-import { snippetsOf } from '../helpers/snippets.js'
 import { turns } from '../helpers/waiting.js'
 
-const guide = 'docs/guides/projections.md'
-
-/** Each batch leaves its view with the same answer, and passes through other answers. */
-const SAMPLES = [
-  {
-    query: 'holderOf',
-    code: snippetsOf(guide, readProjectFile(guide)).find(({ code }) => code.includes('function holderOf('))!.code,
-    batch: ['nobody', 'nobody', 'ada'].map(by => ({ type: 'Claimed', by })),
-    answer: 'ada',
-  },
-  {
-    query: 'balance',
-    code: readProjectFile('examples/recipes/in-memory-view.ts'),
-    batch: [1, 1, -2].map(cents => ({ account: 'key', cents })),
-    answer: 0,
-  },
-]
+/** Leaves the view with the same answer, and passes through other answers. */
+const BATCH = [1, 1, -2].map(cents => ({ account: 'key', cents }))
 
 /** Makes each replay wait inside some batches and before it ends, as on a slow disk, so that another can overtake it. */
 function slowDownReplays(wal: Wal<unknown>): void {
@@ -40,17 +22,17 @@ function slowDownReplays(wal: Wal<unknown>): void {
   vi.spyOn(wal, 'replay').mockImplementation(slowReplay as never)
 }
 
-it.each(SAMPLES)('$query answers only at the end of a batch', async ({ query, code, batch, answer }) => {
+it('answers only at the end of a batch', async () => {
   await using wal = await openLog(undefined, { encoding: json<unknown>() })
   const appendBatches = (length: number) =>
-    Promise.all(Array.from({ length }, () => wal.appendBatch(batch, { key: 'key' })))
+    Promise.all(Array.from({ length }, () => wal.appendBatch(BATCH, { key: 'key' })))
   await appendBatches(20_000)
   slowDownReplays(wal)
 
-  const [withoutUsage] = code.split('\nawait wal.append(')
+  const [withoutUsage] = readProjectFile('examples/recipes/in-memory-view.ts').split('\nawait wal.append(')
   const body = transformSync('sample.ts', withoutUsage!).code.replace(/^import .*/gm, '')
-  const imports = { BehaviorSubject, filter, firstValueFrom, map, isDeletion, json, observe, openWal: () => wal }
-  const start = new Function(`return async ({ ${Object.keys(imports)} }) => { ${body}; return ${query} }`)()
+  const imports = { isDeletion, json, openWal: () => wal }
+  const start = new Function(`return async ({ ${Object.keys(imports)} }) => { ${body}; return balance }`)()
   const ask: (key: string) => Promise<unknown> = await start(imports)
 
   const answers: Promise<unknown>[] = []
@@ -58,5 +40,5 @@ it.each(SAMPLES)('$query answers only at the end of a batch', async ({ query, co
     answers.push(ask('key'))
     await appendBatches(100)
   }
-  expect(new Set(await Promise.all(answers))).toEqual(new Set([answer]))
+  expect(new Set(await Promise.all(answers))).toEqual(new Set([0]))
 })

@@ -65,7 +65,9 @@ async function runAndRestore(name: string, log: string, ...args: string[]): Prom
 }
 
 it('runs every example, here or in an integration test', () => {
-  const integrationTests = projectFiles().filter(path => /^test\/examples\/.+\.integration\.test\.ts$/.test(path))
+  const integrationTests = projectFiles().filter(path =>
+    /^test\/(examples|docs)\/.+\.integration\.test\.ts$/.test(path),
+  )
   const integrationCode = integrationTests.map(readProjectFile).join()
   const reached = new Set([
     ...Object.keys(STANDALONE),
@@ -173,11 +175,6 @@ it('support/sink accepts and prints a request', async () => {
   const printed = once(sink.stdout, 'data')
   const response = await fetch(url, { method: 'POST', headers: { 'content-type': 'application/json' }, body: '[1]' })
   expect([response.status, String(await printed)]).toEqual([200, 'POST / [1]\n'])
-})
-
-it.each([['projections/postgres-view.ts', 'projections.md']])('prints the tested %s unchanged in %s', (file, page) => {
-  const example = readFileSync(fromRoot('examples', file), 'utf8')
-  expect(readFileSync(fromRoot('docs/guides', page), 'utf8')).toContain(example.slice(example.indexOf('import ')))
 })
 
 it('gives the true line counts of the compared programs in the benchmark results', () => {

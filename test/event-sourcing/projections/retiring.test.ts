@@ -22,7 +22,7 @@ it.runIf(HAS_SQLITE).each(['CASCADE', 'SET NULL', 'RESTRICT'])(
       CREATE TABLE totals (item PRIMARY KEY); INSERT INTO totals VALUES ('tea');
       CREATE TABLE notes (item REFERENCES totals ON DELETE ${action}); INSERT INTO notes VALUES ('tea')`)
 
-    const step = /\/\/ 3\. Retire.*?(?=await log)/s.exec(guide)![0].replace("'sales.db'", 'path')
+    const step = /^const retiring = .*?(?=```)/ms.exec(guide)![0].replace("'sales.db'", 'path')
     new Function('DatabaseSync', 'db', 'path', step)(DatabaseSync, database, path)
     expect(database.prepare('SELECT item FROM notes').all()).toEqual([{ item: 'tea' }])
     expect(database.prepare('SELECT * FROM walrus_position').all()).toEqual([])
