@@ -14,6 +14,7 @@ const INTENDED_WARNINGS: Record<string, RegExp> = {
   'docs/guides/erasing-personal-data.md': /^entry dead-lettered/,
   'docs/guides/testing.md': /^(no space left|disk space available)/,
   'docs/guides/webhooks.md': /^entry (skipped|dead-lettered)/,
+  'examples/recipes/small-log-for-a-sink.ts': /^consumer handler failed/,
 }
 
 /** Tells the reader, and this suite, that a sample cannot be repeated. */
