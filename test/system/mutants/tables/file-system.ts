@@ -87,7 +87,7 @@ export const FILE_SYSTEM: readonly Mutant[] = [
   {
     name: 'a manifest update by another process is ignored',
     file: 'src/file-system/two-slot-file.ts',
-    from: 'newest.sequence > this.#highestSequence',
+    from: 'block.readBigUInt64LE(SEQUENCE_OFFSET) > this.#highestSequence',
     to: 'false',
     suites: ['test/segments/writing/lock-kinds.test.ts'],
   },

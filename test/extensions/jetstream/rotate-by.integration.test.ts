@@ -1,0 +1,29 @@
+import { pipeline } from 'node:stream/promises'
+import { expect, it } from 'vitest'
+import { fakeLogger } from '../../helpers/fake-logger.js'
+import { openWriter, storedData, uniqueName } from './helpers.js'
+import { oneServer } from './one-server.js'
+
+const nats = oneServer()
+const rotateBy = (text: string) => text
+
+it('stores the records of streams with rotateBy, and warns once that the option has no effect', async () => {
+  const name = uniqueName()
+  const { logger, lines } = fakeLogger()
+  const warnings = () => lines.filter(({ message }) => message?.includes('rotateBy'))
+  const wal = await openWriter(nats.nc, name, { logger })
+  await pipeline(['a'], wal.writable())
+  expect(warnings()).toEqual([])
+
+  await pipeline(['b\nc\nd\n'], wal.writable({ input: 'lines', rotateBy, producer: { id: 'p' } }))
+  await pipeline(['e', 'f'], wal.writable({ rotateBy }))
+  expect(await storedData(nats.nc, name)).toEqual(['a', 'b', 'c', 'd', 'e', 'f'])
+  expect(warnings()).toEqual([{ level: 'warn', log: `jetstream/${name}`, message: 'rotateBy has no effect on JetStream' }])
+})
+
+it('fails a stream whose rotateBy is faulty, as a file log does', async () => {
+  const wal = await openWriter(nats.nc, uniqueName())
+  const sink = wal.writable({ rotateBy: () => Number.NaN })
+  await expect(pipeline(['a'], sink)).rejects.toThrow('Chunk 1: rotateBy() must return')
+  expect(wal.lastIndex).toBe(0)
+})
