@@ -1,20 +1,22 @@
 // Measures how the archive scales. Run after a build:
 //
-//   node bench/archive.mjs [metadata] [objects] [throughput] [--objects 1000000]
+//   node bench/archive.mjs [metadata] [objects] [throughput] [memory] [--objects 1000000] [--mib 200]
 import assert from 'node:assert/strict'
-import { createHash } from 'node:crypto'
-import { cpSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { execFileSync } from 'node:child_process'
+import { createHash, randomFillSync } from 'node:crypto'
+import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
 import { parseArgs } from 'node:util'
 import { crc32, deflateRawSync, inflateRawSync } from 'node:zlib'
-import { openWal } from '../dist/index.js'
+import { openWal, snapshotStore } from '../dist/index.js'
 import { directoryStore, restoreWal, shipWal, verifyArchive } from '../dist/ship.js'
 import { SimulatedFileSystem } from '../dist/testing.js'
 
 const { values, positionals } = parseArgs({
   allowPositionals: true,
-  options: { objects: { type: 'string', default: '1000000' } },
+  options: { objects: { type: 'string', default: '1000000' }, mib: { type: 'string', default: '200' } },
 })
 const root = mkdtempSync(join(tmpdir(), 'walrus-bench-'))
 
@@ -133,7 +135,42 @@ async function throughput() {
   await wal.close()
 }
 
-const benchmarks = { metadata, objects, throughput }
+/** Runs the CLI in a process of its own, and returns its peak RSS in MiB. */
+function peakOf(...args) {
+  const cli = fileURLToPath(new URL('../dist/cli/walrus.cjs', import.meta.url))
+  const probe = fileURLToPath(new URL('lib/peak-rss.cjs', import.meta.url))
+  const result = join(root, 'peak')
+  execFileSync(process.execPath, ['--require', probe, cli, ...args], {
+    env: { ...process.env, PEAK_FILE: result },
+    stdio: 'pipe',
+  })
+  return Math.round(Number(readFileSync(result, 'utf8')) / 1024)
+}
+
+/** The peak memory of the commands that move a large view. The second `ship` verifies the view instead of uploading it. */
+async function memory() {
+  const [log, archive, restored] = ['view-log', 'view-archive', 'view-restored'].map(name => join(root, name))
+  const wal = await openWal(log)
+  const state = randomFillSync(Buffer.alloc(Number(values.mib) * 2 ** 20))
+  const { path } = await snapshotStore(join(log, 'snapshots/large')).save(wal, await wal.append('entry'), state)
+  await wal.close()
+  mkdirSync(archive)
+
+  const commands = {
+    'start of the CLI': ['--version'],
+    ship: ['ship', log, archive, '--once'],
+    'ship again': ['ship', log, archive, '--once'],
+    'verify-archive --full': ['verify-archive', archive, '--full'],
+    restore: ['restore', archive, restored],
+  }
+  for (const [label, args] of Object.entries(commands))
+    console.log(`snapshot of ${values.mib} MiB, ${label}: peak RSS ${peakOf(...args)} MiB`)
+
+  const folder = join(restored, 'snapshots/large')
+  assert.ok(readFileSync(join(folder, readdirSync(folder)[0])).equals(readFileSync(path)))
+}
+
+const benchmarks = { metadata, objects, throughput, memory }
 try {
   for (const name of positionals.length > 0 ? positionals : Object.keys(benchmarks)) await benchmarks[name]()
 } finally {
