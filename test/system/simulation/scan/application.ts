@@ -7,7 +7,11 @@
 // - Once the faults end, each view catches up and saves, and a full log resumes without waiting for the interval.
 // - A full disk postpones a save, and truncateBefore() never passes what a view has not saved.
 // - A backup and an archive restore each view exactly, or name it as lost. See copies.ts.
+// - A migration converts each state once, and needs no deleted entry. The old code finds its last snapshot for as long as
+//   that is promised. Later it is exact or refused, and a migration back ends the refusal.
+// - deleteView() leaves nothing on the disk or in the newest restore point, and the name can then start as a new view.
 import { followWal, health, json, openWal, type Wal, type WalFollower } from '../../../../src/index.js'
+import { deleteView } from '../../../../src/rxjs.js'
 import { succeeds } from '../../../../src/util/promises.js'
 import { fakeLogger } from '../../../helpers/fake-logger.js'
 import { Random } from '../random.js'
@@ -16,7 +20,7 @@ import { clock, MINUTE, productTimers, SECOND, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'
 import { Archive } from './archive.js'
 import { backUpAndRestore, type Copy, CopyJudge } from './copies.js'
-import { folderOf, LOG, readSnapshots, snapshotFiles } from './files.js'
+import { folderOf, hasRun, LOG, readSnapshots, snapshotFiles } from './files.js'
 import type { Item, Payload } from './history.js'
 import { Model } from './model.js'
 import {
@@ -30,6 +34,7 @@ import {
   RARE_SAVES_MS,
   REQUIRED,
   type SaveCause,
+  type ViewPlan,
 } from './plan.js'
 import { View } from './view.js'
 
@@ -56,6 +61,7 @@ class Program {
   readonly #disk: Disk
   readonly #model = new Model()
   readonly #history = this.#model.history
+  readonly #releases = this.#model.releases
   readonly #judge: CopyJudge
   readonly #archive: Archive | undefined
   #backup: { copy: Copy; last: Item | undefined } | undefined
@@ -63,7 +69,10 @@ class Program {
   #acknowledgedIndex = 0
   #wal!: Wal<Payload>
   #follower: WalFollower<Payload> | undefined
+  /** Without the retired ones. */
   #views: View[] = []
+  /** The calls of deleteView() that this process has not completed. */
+  #deletions = new Set<string>()
   /** One write runs at a time, so that the model can take back one that is refused. */
   #isWriting = false
   /** A fault that has not fired by the next healing never does. */
@@ -96,6 +105,8 @@ class Program {
   }
 
   async #perform(action: Action): Promise<void> {
+    // A retired view can only be added again, and no other view can.
+    if ('view' in action && this.#releases.isRetired(action.view) !== (action.do === 'addAgain')) return
     switch (action.do) {
       case 'append':
         return this.#startWriting(() => this.#append(action))
@@ -127,6 +138,14 @@ class Program {
         return this.#disk.fill(action.bytes, clock.now + action.forMs)
       case 'changeRevision':
         return this.#restart('close', () => this.#changeRevision(action.view))
+      case 'migrate':
+        return this.#restart(action.exit, () => this.#migrate(action.view))
+      case 'rollBack':
+        return this.#rollBack(action.view, action.exit)
+      case 'retire':
+        return this.#retire(action.view, action.exit)
+      case 'addAgain':
+        return this.#addAgain(action.view, action.exit)
       case 'damageSnapshot':
         return this.#restart('close', () => this.#damageSnapshot(action.view))
       case 'loseSnapshots':
@@ -152,7 +171,8 @@ class Program {
   // ---- the process
 
   async #start(): Promise<void> {
-    const { sync, retention, views } = this.#plan
+    const { sync, retention } = this.#plan
+    const views = this.#plan.views.filter(({ name }) => !this.#releases.isRetired(name))
     const { fileSystem } = this.#disk
     const { logger, lines: logLines } = fakeLogger()
     const common = { encoding: json<Payload>(), fileSystem, logger }
@@ -178,6 +198,8 @@ class Program {
       if (view.plan.queriesAtCommit) this.#wal.on('commit', () => view.subscribe('query'))
       if (view.plan.atStart) view.subscribe(view.plan.atStart)
     }
+    this.#deletions = new Set()
+    for (const view of this.#plan.views) if (!views.includes(view)) void this.#deleteView(view)
   }
 
   async #stop(exit: Exit): Promise<void> {
@@ -273,7 +295,8 @@ class Program {
 
     const durable = this.#disk.fileSystem.crashImage({ seed: 0 })
     for (const { plan } of this.#writerViews) {
-      const savedIndex = snapshotFiles(durable, folderOf(plan)).at(-1)?.index ?? 0
+      const unsavedIndex = this.#releases.of(plan.name).phase === 'added again' ? Infinity : 0
+      const savedIndex = snapshotFiles(durable, folderOf(plan)).at(-1)?.index ?? unsavedIndex
       if (savedIndex + 1 < this.#wal.firstIndex && !this.#model.endangered.has(plan.name))
         this.#run.alarm('scan:truncation-passes-view', `${plan.name} has saved ${savedIndex}: ${this.#describeLog()}`)
     }
@@ -328,6 +351,65 @@ class Program {
     return succeeds(this.#wal.rotate())
   }
 
+  // ---- deploys
+
+  #migrate(name: string): void {
+    const durable = this.#disk.fileSystem.crashImage({ seed: 0 })
+    const newest = readSnapshots(durable, folderOf(this.#view(name).plan)).at(-1)
+    const isPromised = newest?.revision === this.#releases.of(name).revision && !this.#model.endangered.has(name)
+    this.#releases.migrate(name, isPromised ? newest.index : undefined)
+  }
+
+  async #rollBack(name: string, exit: Exit): Promise<void> {
+    const rollback = this.#releases.rollbackOf(name)
+    if (rollback === undefined) return
+    const later = this.#releases.of(name)
+    const wasEndangered = this.#model.endangered.has(name)
+    await this.#stop(exit)
+    const { release, savedIndex } = rollback
+    const stored = readSnapshots(this.#disk.fileSystem, folderOf(this.#view(name).plan))
+    const hasSnapshot = stored.some(({ revision }) => revision === release.revision)
+    this.#releases.rollBack(name)
+    this.#endanger(name)
+    await this.#start()
+
+    const isRefused = !(await this.#answers(this.#view(name)))
+    const isPromised = savedIndex !== undefined && this.#wal.firstIndex <= savedIndex + 1
+    this.#run.trace(name, 'rolls back:', { isPromised, isRefused })
+    if (isPromised && (isRefused || !hasSnapshot)) this.#run.alarm('scan:rollback-snapshot-lost', name)
+    if (isRefused) await this.#restart(exit, () => this.#releases.migrateBack(name, later))
+    if (!wasEndangered) this.#model.endangered.delete(name)
+  }
+
+  async #retire(name: string, exit: Exit): Promise<void> {
+    // deleteConsumed needs a listed name.
+    if (this.#view(name).plan.isOnFollower || this.#views.length === 1) return
+    this.#endanger(name)
+    await this.#restart(exit, () => this.#releases.enter(name, 'retired'))
+  }
+
+  /** It runs beside the following steps, so that they can cut the power at any point. */
+  async #deleteView(view: ViewPlan): Promise<void> {
+    const { fileSystem } = this.#disk
+    const [wal, deletions] = [this.#wal, this.#deletions.add(view.name)]
+    try {
+      await deleteView(wal, view.name)
+    } catch (error) {
+      if (!fileSystem.crashed && Object(error).code !== 'WAL_CLOSED') this.#run.alarm('scan:deletion-fails', `${error}`)
+      return
+    }
+    if (fileSystem.crashed) return
+    if (hasRun(fileSystem, wal, view)) this.#run.alarm('scan:retired-view-remains', view.name)
+    deletions.delete(view.name)
+  }
+
+  async #addAgain(name: string, exit: Exit): Promise<void> {
+    await this.#until('view-is-deleted', () => !this.#deletions.has(name))
+    await this.#restart(exit, () => this.#releases.enter(name, 'added again'))
+    this.#archive?.endanger(name)
+    this.#model.endangered.delete(name)
+  }
+
   // ---- copies
 
   /** Writes, saves and retention go on meanwhile. */
@@ -363,12 +445,17 @@ class Program {
     this.#compactedIndex = this.#model.mayBeErased ? last.index : 0
     for (const view of this.#views) {
       const { name, isOnFollower } = view.plan
-      if (isOnFollower || copy.unprotected.has(name) || !this.#hasRevision(copy, view)) this.#endanger(name)
+      if (isOnFollower || copy.unprotected.has(name) || !this.#releases.canRead(name, revisionIn(copy, view.plan)))
+        this.#endanger(name)
+      this.#releases.endRollbackWindow(name)
     }
   }
 
-  #hasRevision({ fileSystem }: Copy, { plan }: View): boolean {
-    return readSnapshots(fileSystem, folderOf(plan)).at(-1)?.revision === this.#model.revisionOf(plan.name)
+  #hasCurrentViews(copy: Copy): boolean {
+    return this.#plan.views.every(view => {
+      const { revision, phase } = this.#releases.of(view.name)
+      return view.isOnFollower || revisionIn(copy, view) === (phase === 'retired' ? undefined : revision)
+    })
   }
 
   // ---- faults
@@ -381,6 +468,7 @@ class Program {
   #failSave(name: string, nth: number): void {
     const healings = this.#healings
     this.#view(name).expectedErrors.add('WAL_IO')
+    this.#releases.endRollbackWindow(name)
     this.#disk.fileSystem.failNth(nth, {
       applied: this.#random.chance(0.3),
       filter: ({ path }) => healings === this.#healings && path.includes(name),
@@ -401,7 +489,7 @@ class Program {
   }
 
   #changeRevision(name: string): void {
-    this.#model.revisions.set(name, this.#model.revisionOf(name) + 1)
+    this.#releases.rebuild(name)
     this.#endanger(name)
   }
 
@@ -423,6 +511,7 @@ class Program {
 
   #endanger(name: string): void {
     this.#model.endangered.add(name)
+    this.#releases.endRollbackWindow(name)
     if (!this.#view(name).plan.isOnFollower) this.#archive?.endanger(name)
   }
 
@@ -434,6 +523,7 @@ class Program {
     this.#archive?.endOutages('requests', 'answers')
     for (const view of this.#views) view.entriesUntilError = Infinity
     await sleep(Math.max(0, this.#disk.fullUntil - clock.now) + SETTLE_MS)
+    await this.#until('view-is-deleted', () => this.#deletions.size === 0)
     for (const view of this.#views) await this.#revive(view)
 
     await this.#until('log-resumes', () => !this.#isWriting && this.#wal.status === 'open')
@@ -445,7 +535,7 @@ class Program {
       if (saveIntervalMs < RARE_SAVES_MS) await this.#until('view-saves', () => view.isSavedOnlyAt(last))
     }
     await this.#archive?.shipEntries()
-    await this.#archive?.shipViews(copy => this.#writerViews.every(view => this.#hasRevision(copy, view)))
+    await this.#archive?.shipViews(copy => this.#hasCurrentViews(copy))
     if (!this.#model.mayBeTrimmed && this.#wal.firstIndex > 1)
       this.#run.alarm('scan:entries-deleted', this.#describeLog())
   }
@@ -488,4 +578,8 @@ class Program {
     const { status, firstIndex, committedIndex } = this.#wal
     return `the log is ${status}, from ${firstIndex} to ${committedIndex}`
   }
+}
+
+function revisionIn({ fileSystem }: Copy, view: ViewPlan): number | undefined {
+  return readSnapshots(fileSystem, folderOf(view)).at(-1)?.revision
 }

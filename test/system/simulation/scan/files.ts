@@ -2,7 +2,8 @@
 import { deserialize } from 'node:v8'
 import { crc32 } from 'node:zlib'
 import type { SimulatedFileSystem } from '../../../../src/extensions/testing/index.js'
-import type { State } from './history.js'
+import type { Wal } from '../../../../src/index.js'
+import type { Payload, State } from './history.js'
 import type { ViewPlan } from './plan.js'
 
 export const LOG = '/log'
@@ -37,6 +38,12 @@ export function list(fileSystem: SimulatedFileSystem, directory: string): string
     if (Object(error).code !== 'ENOENT') throw error
     return []
   }
+}
+
+/** Whether the log has any trace of the view. */
+export function hasRun(fileSystem: SimulatedFileSystem, writer: Wal<Payload>, view: ViewPlan): boolean {
+  const hasHold = writer.consumers().some(({ name, checkpointIndex }) => name === holdOf(view) && checkpointIndex > 0)
+  return hasHold || snapshotFiles(fileSystem, folderOf(view)).length > 0
 }
 
 /** Oldest first. */

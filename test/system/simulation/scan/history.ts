@@ -17,6 +17,8 @@ interface Totals {
 }
 
 export interface State extends Totals {
+  /** The revision whose code has created or last converted it. */
+  revision: number
   /** Whether the view was rightly built without the erased entries. */
   mayLackErased: boolean
   ballast: string
@@ -26,6 +28,8 @@ export interface State extends Totals {
 export interface Item extends Totals {
   index: number
   endsBatch: boolean
+  /** The index of the last deletion up to this entry, or 0. */
+  deletionIndex: number
   previous?: Item
 }
 
@@ -38,8 +42,9 @@ export function apply<T extends Totals>(totals: T, { id, key, isDeletion }: Payl
   return totals
 }
 
-export function differences(state: State, item: Item): string[] {
+export function differences(state: State, item: Item, revision: number): string[] {
   const wrong = KEYS.filter(key => state.hashes[key] !== item.hashes[key]).map(key => `key ${key}`)
+  if (state.revision !== revision) wrong.push(`revision ${state.revision} instead of ${revision}`)
   const isCountRight = state.mayLackErased ? state.count <= item.count : state.count === item.count
   return isCountRight ? wrong : [...wrong, `a count of ${state.count}`]
 }
@@ -47,7 +52,7 @@ export function differences(state: State, item: Item): string[] {
 /** Everything that was appended, including what a truncation or a crash has removed since. */
 export class History {
   hasDeletions = false
-  readonly #byId: Item[] = [{ id: 0, index: 0, hashes: {}, count: 0, endsBatch: true }]
+  readonly #byId: Item[] = [{ id: 0, index: 0, hashes: {}, count: 0, endsBatch: true, deletionIndex: 0 }]
   readonly #byIndex = [...this.#byId]
 
   get last(): Item {
@@ -66,7 +71,9 @@ export class History {
     const payload = { id: this.#byId.length, key, isDeletion }
     const previous = this.last
     const { index, hashes, count } = previous
-    const item = apply({ id: payload.id, index: index + 1, hashes: { ...hashes }, count, endsBatch, previous }, payload)
+    const deletionIndex = isDeletion ? index + 1 : previous.deletionIndex
+    const totals = apply({ id: payload.id, hashes: { ...hashes }, count }, payload)
+    const item = { ...totals, index: index + 1, endsBatch, deletionIndex, previous }
     this.hasDeletions ||= isDeletion
     this.#byId.push(item)
     this.#byIndex.push(item)

@@ -52,6 +52,7 @@ export type Action =
   | { do: 'subscribe'; view: string; style: Style }
   | { do: 'unsubscribe' | 'failEvolve' | 'failSave'; view: string; count: number }
   | { do: 'changeRevision' | 'damageSnapshot' | 'loseSnapshots'; view: string }
+  | { do: 'migrate' | 'rollBack' | 'retire' | 'addAgain'; view: string; exit: Exit }
   | { do: 'timeSave'; view: string; after: SaveCause }
   | { do: 'truncateBefore'; batches: number; keepHeld?: boolean | undefined }
   | { do: 'backup'; by: 'writer' | 'command' }
@@ -144,6 +145,7 @@ function generateArchiveAction(random: Random): Action {
 
 function generateAction(random: Random, { name: view, saveIntervalMs }: ViewPlan, maxLargeEntries: number): Action {
   const batches = random.pick(1, 1, 2, 5)
+  const exit = random.pick<Exit[]>('close', 'crash', 'crash', 'kill')
   const weighted: [weight: number, action: Action][] = [
     [8, { do: 'append', batches, entries: 1, bytes: random.pick(0, 3000, 20_000) }],
     [8, { do: 'append', batches, entries: 2 + random.below(20), bytes: random.pick(0, 4000) }],
@@ -161,6 +163,10 @@ function generateAction(random: Random, { name: view, saveIntervalMs }: ViewPlan
     [2, { do: 'fillDisk', bytes: random.below(3) * 4096, forMs: random.pick(20, 500) }],
     [1, { do: 'failLog' }],
     [1, { do: 'changeRevision', view }],
+    [4, { do: 'migrate', view, exit }],
+    [5, { do: 'rollBack', view, exit }],
+    [1, { do: 'retire', view, exit }],
+    [6, { do: 'addAgain', view, exit }],
     [1, { do: 'damageSnapshot', view }],
     [1, { do: 'loseSnapshots', view }],
     [2, { do: 'truncateBefore', batches: random.below(4), keepHeld: random.maybe(0.3, true) }],
@@ -170,7 +176,7 @@ function generateAction(random: Random, { name: view, saveIntervalMs }: ViewPlan
     ],
     [4, { do: 'backup', by: random.pick('writer', 'command') }],
     [1, { do: 'loseMachine' }],
-    [4, { do: 'restart', exit: random.pick('close', 'crash', 'crash', 'kill') }],
+    [4, { do: 'restart', exit }],
     [3, { do: 'heal' }],
   ]
   return random.pick(...weighted.flatMap(([weight, action]) => Array<Action>(weight).fill(action)))
