@@ -2,7 +2,7 @@
 import { once } from 'node:events'
 import { pipeline } from 'node:stream/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import { health } from '../../../src/index.js'
 import { walError } from '../../helpers/waiting.js'
 import { openWriter, uniqueName } from './helpers.js'
@@ -16,6 +16,16 @@ it('names the limit of a full JetStream stream in health()', async () => {
   const paused = once(wal, 'pause')
   while (wal.status === 'open') await Promise.race([wal.append('x'.repeat(10_000)), paused])
   expect(health(wal).reasons).toEqual([expect.stringContaining('max_bytes (200000)')])
+})
+
+it('warns that maxBytes does not limit an existing JetStream stream, unless that has a limit', async () => {
+  for (const maxBytes of [undefined, 2e6]) {
+    const name = uniqueName()
+    await (await openWriter(nats.nc, name, { maxBytes })).close()
+    const logger = { debug() {}, info() {}, warn: vi.fn(), error() {} }
+    await openWriter(nats.nc, name, { maxBytes: 1e6, logger })
+    expect(logger.warn).toHaveBeenCalledTimes(maxBytes === undefined ? 1 : 0)
+  }
 })
 
 it('names max_payload for an entry that is too large', async () => {
