@@ -11,7 +11,7 @@ import { freePort, killProcess, serverCommand } from './server.js'
 const NAMES = ['n1', 'n2', 'n3']
 const PORTS = ['4222', '4223', '4224', '6222', '6223', '6224', '8222', '8223', '8224']
 
-/** The three servers of docs/cluster, on free ports and in a temporary directory. */
+/** The three servers of examples/three-hosts, on free ports and in a temporary directory. */
 export class NatsCluster {
   readonly names = NAMES
   readonly directory: string
@@ -38,19 +38,19 @@ export class NatsCluster {
 
   startNode(name: string, editConfig = (config: string) => config): void {
     const path = join(this.directory, `${name}.conf`)
-    const config = editConfig(readFileSync(fromRoot(`docs/cluster/${name}.conf`), 'utf8'))
+    const config = editConfig(readFileSync(fromRoot(`examples/three-hosts/${name}.conf`), 'utf8'))
     writeFileSync(path, this.rewriteAddresses(config))
     const log = join(this.directory, `${name}.log`)
     const [command, ...args] = [...(this.networks?.commandPrefix(name) ?? []), serverCommand(), '-c', path, '-l', log]
     this.#processes.set(name, spawn(command!, args, { stdio: 'ignore', cwd: this.directory }))
   }
 
-  /** Replaces the addresses of docs/cluster with those of this cluster. */
+  /** Replaces the addresses of examples/three-hosts with those of this cluster. */
   rewriteAddresses(text: string): string {
     return text.replace(/127\.0\.0\.1:(\d+)/g, (_, port: string) => this.#address(port))
   }
 
-  /** In docs/cluster, a port's last digit selects the server, and ports 62xx are routes between servers. */
+  /** In examples/three-hosts, a port's last digit selects the server, and ports 62xx are routes between servers. */
   #address(port: string): string {
     const network = port.startsWith('62') ? 'servers' : 'clients'
     const host = this.networks?.address(NAMES[Number(port.at(-1)) - 2]!, network) ?? '127.0.0.1'
