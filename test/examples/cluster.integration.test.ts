@@ -1,4 +1,4 @@
-// `npm run cluster`, which runs 'three-hosts/sales.ts'.
+// `npm run cluster`, which runs 'three-hosts/recorder.ts'.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { readdirSync } from 'node:fs'
@@ -6,6 +6,7 @@ import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { eventually } from '../extensions/jetstream/helpers.js'
 import { requireTools } from '../helpers/machine.js'
 import { assertBuildIsFresh, projectRoot } from '../helpers/project.js'
+import { readProjectFile } from '../helpers/project-files.js'
 import { workingDirectory } from './harness.js'
 
 beforeAll(() => {
@@ -29,11 +30,26 @@ function startScript(variables: object = {}) {
   return script
 }
 
-it('kills the writer and the NATS leader, checks the views, and cleans up', { timeout: 240_000 }, async () => {
+it('kills the writer and the NATS leader, adds a host, checks the totals, and cleans up', {
+  timeout: 240_000,
+}, async () => {
   const script = startScript()
   expect(await script.ended, script.output).toEqual({ code: 0, leftFiles: [] })
-  expect(script.output).toMatch(/Killed the writer.*paused for \d.*Killed the NATS leader.*paused for \d/s)
-  expect(script.output).toContain('match the input: 20000 sales')
+  expect(script.output).toMatch(
+    /are deleted.*Killed the writer.*paused for \d.*Killed the leading.*paused for \d.*Added host-4/s,
+  )
+  expect(script.output.match(/match the input: 8759 readings on 365 days/g)).toHaveLength(3)
+  expect(script.output).toContain('The totals of host-4 match')
+})
+
+it('differs from the recorder for one machine only in how it opens the log', () => {
+  const stepsAfterOpen = (path: string) => {
+    const steps = /^\/\/ 2\. .*?(?=^function writeSampleFile|$(?!\n))/ms.exec(readProjectFile(path))![0]
+    return steps.split('\n').filter(line => !/^\s*(\/\/|$)/.test(line))
+  }
+  const steps = stepsAfterOpen('examples/three-hosts/recorder.ts')
+  expect(steps.join()).toContain('scanLog(')
+  expect(steps).toEqual(stepsAfterOpen('examples/6-recorder.ts'))
 })
 
 it.for([

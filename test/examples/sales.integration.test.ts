@@ -1,9 +1,10 @@
-// The probes and answers of 'three-hosts/sales.ts'. cluster.integration.test.ts covers its failover.
+// The probes, answers and failover of 'three-hosts/sales.ts'.
 import { fork } from 'node:child_process'
+import { jetstreamManager } from '@nats-io/jetstream'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { openJetStreamWal } from '../../src/extensions/jetstream/index.js'
 import { json } from '../../src/index.js'
-import { eventually, startServer } from '../extensions/jetstream/helpers.js'
+import { eventually, startNodes, startServer } from '../extensions/jetstream/helpers.js'
 import { freePort, killProcess } from '../extensions/jetstream/server.js'
 import { CAN_STRIP_TYPES } from '../helpers/platform.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
@@ -13,11 +14,9 @@ const succeeds = async (response: Promise<Response>) => (await response.catch(()
 
 beforeAll(assertBuildIsFresh)
 
-it.runIf(CAN_STRIP_TYPES)('answers /live and /totals as a standby, and takes uploads only as the writer', async () => {
-  const { server, nc: connection } = await startServer()
-  await using writer = await openJetStreamWal(connection, 'sales', { encoding: json() })
+async function startHost(servers: string[]) {
   const port = await freePort()
-  const child = fork(fromRoot('examples/three-hosts/sales.ts'), [String(port), `127.0.0.1:${server.port}`], {
+  const child = fork(fromRoot('examples/three-hosts/sales.ts'), [String(port), ...servers], {
     cwd: workingDirectory(),
     execArgv: ['--no-warnings'],
   })
@@ -25,6 +24,13 @@ it.runIf(CAN_STRIP_TYPES)('answers /live and /totals as a standby, and takes upl
   const send = (path: string, init?: RequestInit) => fetch(`http://127.0.0.1:${port}${path}`, init)
   const upload = (key = 'a', item: unknown = 'tea') =>
     send('/sales', { method: 'POST', headers: { 'idempotency-key': key }, body: JSON.stringify({ item }) })
+  return { child, send, upload }
+}
+
+it.runIf(CAN_STRIP_TYPES)('answers /live and /totals as a standby, and takes uploads only as the writer', async () => {
+  const { server, nc: connection } = await startServer()
+  await using writer = await openJetStreamWal(connection, 'sales', { encoding: json() })
+  const { send, upload } = await startHost([`127.0.0.1:${server.port}`])
   const statuses = async () => [await send('/live'), await send('/health'), await upload()].map(({ status }) => status)
 
   await eventually(() => succeeds(send('/totals')))
@@ -45,4 +51,25 @@ it.runIf(CAN_STRIP_TYPES)('answers /live and /totals as a standby, and takes upl
   await server.kill()
   await eventually(async () => (await send('/health').catch(() => undefined))?.status === 503)
   expect((await send('/live')).status).toBe(200)
+})
+
+it.runIf(CAN_STRIP_TYPES)('counts each upload once after kills of the writer and the NATS leader', async () => {
+  const nodes = await startNodes(3)
+  const hosts = await Promise.all(nodes.map(() => startHost(nodes.map(({ server }) => `127.0.0.1:${server.port}`))))
+  async function uploadToWriter(key: string) {
+    for (const host of hosts)
+      if ((await succeeds(host.send('/health'))) && (await succeeds(host.upload(key)))) return host
+    return undefined
+  }
+
+  const writer = await eventually(() => uploadToWriter('a'))
+  const { cluster } = await (await jetstreamManager(nodes[0]!.nc)).streams.info('WAL_sales')
+  await killProcess(writer.child)
+  await nodes.find(({ server }) => cluster!.leader === `server-${server.port}`)!.server.kill()
+  for (const key of ['a', 'b']) await eventually(() => uploadToWriter(key))
+
+  for (const { send } of hosts.filter(host => host !== writer)) {
+    const totals = async () => (await send('/totals')).json()
+    await expect.poll(totals).toEqual({ sqlite: [['tea', 2]], rxjs: [['tea', 2]] })
+  }
 })
