@@ -1,7 +1,8 @@
 import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { basename, join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { pipeline } from 'node:stream/promises'
+import { jetstreamManager } from '@nats-io/jetstream'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { openJetStreamWal } from '../../src/extensions/jetstream/index.js'
 import { health, json, openWal, readModel, type Wal } from '../../src/index.js'
@@ -102,6 +103,15 @@ it('moves a log whose entries have all been deleted, once the view that lacks so
   await upload(copy, 101)
   expect(await applied(copy, file, 'level')).toEqual(range(1, 102))
   await walError(applied(copy, file, 'behind'), 'WAL_TRUNCATED')
+})
+
+it('creates the log with the limit of --max-bytes', async () => {
+  const { source, move, openCopy } = await application()
+  await source.close()
+  expect(await move({ more: ['--max-bytes', '2000000'] })).toMatchObject({ ended: 0 })
+  await using copy = await openCopy()
+  const { streams } = await jetstreamManager(nats.nc)
+  expect((await streams.info(`WAL_${basename(copy.directory)}`)).config.max_bytes).toBe(2_000_000)
 })
 
 it('moves several databases, without the checkpoints of their views', async () => {

@@ -11,7 +11,7 @@ import { walError } from '../../helpers/waiting.js'
 import { range } from '../../system/contract/fixture.js'
 import { NatsCluster } from './cluster.js'
 import { Gate, intercept } from './connections.js'
-import { extractProgram, Program } from './guide-programs.js'
+import { guideOpening, Program } from './guide-programs.js'
 import { eventually, openWriter, storedData } from './helpers.js'
 import { Load } from './load.js'
 
@@ -153,7 +153,7 @@ if (IS_SOAK)
     // The worst case: both hosts are connected to the stream's leader. They learn of the other servers from it.
     const leader = await findLeader(setup, 'WAL_sales')
     await setup.close()
-    const code = extractProgram('Change how you open the log')
+    const code = guideOpening()
       .replace(/const servers = .*/, `const servers = '127.0.0.1:${4222 + cluster.names.indexOf(leader)}'`)
       .concat(`wal.consumer('ledger').run(() => {})${APPEND_LOOP}`)
     const start = (host: string) => new Program(cluster.rewriteAddresses(code), networks.commandPrefix(host))

@@ -12,7 +12,14 @@ const reference = readFileSync(fromRoot('docs/reference/jetstream.md'), 'utf8')
 export function extractProgram(heading: string): string {
   const code = (page + reference).split(`\n## ${heading}\n`)[1]?.match(/```ts no-run\n(.*?)```/s)?.[1]
   if (code === undefined) throw new Error(`The JetStream pages have no program under '${heading}'`)
-  return code.replaceAll(': string', '')
+  return code.replaceAll(/: (string|number)\b/g, '').replaceAll('await using', 'const')
+}
+
+/** The guide's open with its connection, for a log named 'sales' that keeps every entry. */
+export function guideOpening(): string {
+  return extractProgram('Change how you open the log')
+    .replace("'weather'", "'sales'")
+    .replaceAll(/^ {2}(retention|maxBytes): .*\n/gm, '')
 }
 
 /** A child process that is killed when the test ends. */

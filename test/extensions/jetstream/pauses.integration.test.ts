@@ -1,4 +1,4 @@
-// With WALRUS_SOAK=1, this prints the figures for "How long writes pause" in docs/guides/jetstream.md.
+// With WALRUS_SOAK=1, this also prints how long writes pause. test/system/hosts-drill measures that for a view.
 import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
@@ -7,7 +7,7 @@ import { json } from '../../../src/index.js'
 import { assertBuildIsFresh } from '../../helpers/project.js'
 import { IS_SOAK } from '../../helpers/tier.js'
 import { NatsCluster } from './cluster.js'
-import { extractProgram, Program } from './guide-programs.js'
+import { extractProgram, guideOpening, Program } from './guide-programs.js'
 import { eventually } from './helpers.js'
 
 /** Starts a write every 50 ms, and prints each one that is acknowledged. */
@@ -21,7 +21,7 @@ setInterval(() => {
 type Write = { key: string; startedAt: number; storedAt: number; isWriter: boolean }
 
 const PROGRAMS = {
-  standbys: extractProgram('Change how you open the log') + workload("wal.append('tea', { key })", 'wal', 'true'),
+  standbys: guideOpening() + workload("wal.append('tea', { key })", 'wal', 'true'),
   'serveJetStreamWal()':
     extractProgram('One service on several hosts').replace(/await service\.call.*/, '') +
     workload("service.call('sell', key, 'tea')", 'service', 'service.isOwner'),
