@@ -43,3 +43,9 @@ it.each(['', ' --key-id default'])("does not give a new key the old key's id wit
   expect(await statusOf(`ship log archive --once ${BOTH}${flag}`)).toBe(1)
   expect(await statusOf('verify-archive archive --full --key-file old')).toBe(0)
 })
+
+it('does not go on with the old key under a new id if the files are swapped', async () => {
+  const result = await walrus('ship log archive --once --key-file new --key-file old --key-id second')
+  expect(result).toMatchObject({ status: 1, err: expect.stringContaining('with the newest last') })
+  expect(await statusOf(`ship log archive --once ${BOTH} --key-id second`)).toBe(0)
+})
