@@ -3,6 +3,7 @@ import { delivery } from './delivery/application.js'
 import { positions } from './positions/application.js'
 import { projection } from './projection/application.js'
 import { Random } from './random.js'
+import { recorder } from './recorder/application.js'
 import { requests } from './requests/application.js'
 import { type Application, Run, type RunOptions, type Scenario } from './run.js'
 import { scan } from './scan/application.js'
@@ -17,6 +18,7 @@ const APPLICATIONS: Record<string, Application<object>> = {
   snapshots,
   positions,
   projection,
+  recorder,
   requests,
   scan,
   sweep,

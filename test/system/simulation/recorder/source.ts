@@ -1,0 +1,81 @@
+import { Readable, Writable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import { from, lastValueFrom } from 'rxjs'
+import type { Wal } from '../../../../src/index.js'
+import { appendTo } from '../../../../src/rxjs.js'
+import type { Random } from '../random.js'
+import type { Run } from '../run.js'
+import type { SourcePlan } from './plan.js'
+
+/** It is valid if it has a day. */
+export type Reading = { source: number; position: number; day?: number }
+
+export const isValid = ({ day }: Reading) => day !== undefined
+
+/** A file that grows, and that each import reads from its start. */
+export class Source {
+  /** The number of valid records that an import has reported as stored. */
+  acknowledged = 0
+  readonly plan: SourcePlan
+  readonly #id: number
+  readonly #run: Run
+  readonly #readings: Reading[] = []
+
+  constructor(id: number, plan: SourcePlan, run: Run) {
+    this.#id = id
+    this.plan = plan
+    this.#run = run
+  }
+
+  get valid(): Reading[] {
+    return this.#readings.filter(isValid)
+  }
+
+  grow(records: number, random: Random): void {
+    const { recordsPerDay, hasInvalid, hasLate } = this.plan
+    for (let i = 0; i < records; i++) {
+      const position = this.#readings.length + 1
+      const day = Math.floor(position / recordsPerDay) - (hasLate && random.chance(0.1) ? 1 : 0)
+      const isInvalid = hasInvalid && random.chance(0.1)
+      this.#readings.push({ source: this.#id, position, ...(!isInvalid && { day }) })
+    }
+  }
+
+  async importInto(wal: Wal<Reading>, signal: AbortSignal): Promise<void> {
+    const { input = 'lines', call = 'writable', hasSequence, hasInvalid } = this.plan
+    const { valid } = this
+    const readingOf = (chunk: unknown) => (input === 'entry' ? (chunk as { data: Reading }).data : (chunk as Reading))
+
+    let calls = 0
+    const rotateBy = (chunk: unknown) => {
+      const { position, day } = readingOf(chunk)
+      if (position !== valid[calls++]?.position) this.#run.alarm('recorder:wrong-call', `record ${position}`)
+      return day
+    }
+    const sequence = hasSequence && ((chunk: unknown) => readingOf(chunk).position)
+    const onInvalid = hasInvalid && (() => undefined)
+    const options = { input, signal, rotateBy, onInvalid, producer: { id: `source-${this.#id}`, sequence } } as never
+
+    const chunks = this.#chunks()
+    if (call === 'appendTo')
+      await lastValueFrom(from(chunks as Reading[]).pipe(appendTo(wal, options)), { defaultValue: undefined })
+    else if (call === 'transform') await pipeline(Readable.from(chunks), wal.transform(options), discard())
+    else await pipeline(Readable.from(chunks), wal.writable(options))
+
+    if (calls < valid.length) this.#run.alarm('recorder:missing-call', `${calls} of ${valid.length}`)
+    this.acknowledged = valid.length
+  }
+
+  #chunks(): unknown[] {
+    const { input, chunkBytes = 65_536 } = this.plan
+    if (input !== undefined) return this.#readings.map(data => (input === 'entry' ? { data } : data))
+
+    const text = this.#readings.map(reading => `${JSON.stringify(reading)}\n`).join('')
+    const length = Math.ceil(text.length / chunkBytes)
+    return Array.from({ length }, (_, n) => text.slice(n * chunkBytes, (n + 1) * chunkBytes))
+  }
+}
+
+function discard(): Writable {
+  return new Writable({ objectMode: true, write: (_entry, _encoding, callback) => callback() })
+}
