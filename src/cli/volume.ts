@@ -9,6 +9,7 @@ import { listSnapshots, listViews } from '../segments/snapshots/snapshot-folder.
 
 /** A view keeps two snapshots, and deletes the older one only after it has written a third. */
 const KEPT_SNAPSHOTS = 2
+const STAT_BLOCK_BYTES = 512
 
 /** Bytes that are not on the disk yet, by what they are for. */
 export interface Growth {
@@ -44,7 +45,9 @@ async function sizesOf(paths: readonly string[]): Promise<number[]> {
   const sizes: number[] = []
   for (const path of paths) {
     try {
-      sizes.push((await stat(path)).size)
+      // A file takes whole blocks. Counting less would fail a volume that had passed, once its log has filled.
+      const { size, blocks } = await stat(path)
+      sizes.push(Math.max(size, blocks * STAT_BLOCK_BYTES))
     } catch (error) {
       // A running writer can delete a file after the listing.
       if (!isMissing(error)) throw error

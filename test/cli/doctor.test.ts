@@ -38,6 +38,11 @@ it('fails if the volume cannot hold the bound', async () => {
   expect(result).toMatchObject({ status: 3, out: expect.stringMatching(/bad +volume .* too small/) })
 })
 
+function bytesOnDisk(path: string): number {
+  const { size, blocks } = statSync(path)
+  return Math.max(size, blocks * 512)
+}
+
 it('expects the rest of the bound, a released reserve, and three snapshots of a view', async () => {
   await using wal = await openWal('log', { encoding: text() })
   const { path } = await snapshotStore('log/snapshots/devices').save(wal, 1, 'x'.repeat(10_000))
@@ -46,8 +51,8 @@ it('expects the rest of the bound, a released reserve, and three snapshots of a 
 
   const segment = readdirSync('log').find(name => name.endsWith('.wal'))
   expect(await expectedGrowth('log', 2 ** 20)).toEqual({
-    segments: 2 ** 20 - statSync(`log/${segment}`).size,
+    segments: 2 ** 20 - bytesOnDisk(`log/${segment}`),
     reserve: 64 * 1024,
-    snapshots: 2 * statSync(path).size,
+    snapshots: 2 * bytesOnDisk(path),
   })
 })
