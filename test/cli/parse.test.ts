@@ -1,8 +1,10 @@
 import { expect, it } from 'vitest'
-import { maxAge, time } from '../../src/cli/parse.js'
+import { archiveAge, entryFilter, time } from '../../src/cli/parse.js'
+import { json } from '../../src/index.js'
+import { walrus } from './in-process.js'
 
 it.each(['6m', '1.5m', '6m15d', '15d6m', '6m12h'])('refuses to delete beyond %s, which could mean months', text => {
-  expect(() => maxAge(text)).toThrow('months or minutes')
+  expect(() => archiveAge('--max-age', text)).toThrow('months or minutes')
 })
 
 it.each([
@@ -11,7 +13,7 @@ it.each([
   ['5m30s', 330_000],
   ['6ms', 6],
 ])('takes the age %s', (text, ms) => {
-  expect(maxAge(text)).toBe(ms)
+  expect(archiveAge('--max-age', text)).toBe(ms)
 })
 
 it.each(['2026-03-01 12:00', '2026-03-01T12:00:00.000', '2026-03-01 12', '2026-03-01 ', '2026-03-01 12:00 CST'])(
@@ -27,3 +29,14 @@ it.each(['2026-03-01T12:00Z', '2026-03-01 13:00:00+01', '2026-03-01T07:00-05:00'
     expect(time('--at', text)).toBe(Date.UTC(2026, 2, 1, 12))
   },
 )
+
+it('refuses a --refresh that could mean months', async () => {
+  expect((await walrus('ship log archive --once --refresh 6m')).err).toContain('months or minutes')
+})
+
+it('refuses a time without a zone in a filter', async () => {
+  const after = (time: string) => entryFilter(`timestamp(data.at) > timestamp("${time}")`, json())
+  await expect(after('2026-03-01T12:00:00.000')).rejects.toThrow('needs its zone')
+  await expect(after('2026-03-01T12:00:00.000Z')).resolves.toBeTypeOf('function')
+  await expect(after('2026-03-01T07:00:00-05:00')).resolves.toBeTypeOf('function')
+})
