@@ -15,11 +15,13 @@ export function extractProgram(heading: string): string {
   return code.replaceAll(/: (string|number)\b/g, '').replaceAll('await using', 'const')
 }
 
-/** The guide's open with its connection, for a log named 'sales' that keeps every entry. */
+/** The guide's open with its connection, for a server whose log 'sales' keeps every entry and has no schema. */
 export function guideOpening(): string {
   return extractProgram('Change how you open the log')
     .replace("'weather'", "'sales'")
-    .replaceAll(/^ {2}(retention|maxBytes): .*\n/gm, '')
+    .replace('json({ schema })', 'json()')
+    .replaceAll(/^(import \{ z \}|const schema| {2}retention:| {2}maxBytes:).*\n/gm, '')
+    .concat(`${/`(wal\.once.*)`/.exec(page)![1]}\n`)
 }
 
 /** A child process that is killed when the test ends. */
