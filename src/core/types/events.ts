@@ -32,7 +32,7 @@ export interface WalEvents {
   clock: [ClockStepInfo]
   /** JetStream only: a message had to be read from another replica. */
   fallbackRead: [FallbackReadInfo]
-  /** The log is closed. */
+  /** The log is closed. Its shippers may still be uploading, so await `close()` before you exit. */
   close: []
 }
 
