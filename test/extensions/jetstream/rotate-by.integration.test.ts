@@ -1,5 +1,6 @@
 import { pipeline } from 'node:stream/promises'
 import { expect, it } from 'vitest'
+import type { Wal } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { openWriter, storedData, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
@@ -18,7 +19,9 @@ it('stores the records of streams with rotateBy, and warns once that the option 
   await pipeline(['b\nc\nd\n'], wal.writable({ input: 'lines', rotateBy, producer: { id: 'p' } }))
   await pipeline(['e', 'f'], wal.writable({ rotateBy }))
   expect(await storedData(nats.nc, name)).toEqual(['a', 'b', 'c', 'd', 'e', 'f'])
-  expect(warnings()).toEqual([{ level: 'warn', log: `jetstream/${name}`, message: 'rotateBy has no effect on JetStream' }])
+  expect(warnings()).toEqual([
+    { level: 'warn', log: `jetstream/${name}`, message: 'rotateBy has no effect on JetStream' },
+  ])
 })
 
 it('fails a stream whose rotateBy is faulty, as a file log does', async () => {
@@ -26,4 +29,12 @@ it('fails a stream whose rotateBy is faulty, as a file log does', async () => {
   const sink = wal.writable({ rotateBy: () => Number.NaN })
   await expect(pipeline(['a'], sink)).rejects.toThrow('Chunk 1: rotateBy() must return')
   expect(wal.lastIndex).toBe(0)
+})
+
+it('keeps the versions of a key if the logger appends the warning to the log', async () => {
+  const warn = (_: object, message?: string) => message?.includes('rotateBy') && void wal.append(message, { key: 'k' })
+  const wal: Wal<string> = await openWriter(nats.nc, uniqueName(), { logger: { ...fakeLogger().logger, warn } })
+  await pipeline(['a', 'b'], wal.writable({ rotateBy, key: 'k' }))
+  await wal.waitForCommit(3)
+  expect((await wal.replay().toArray()).map(({ version }) => version)).toEqual([1, 2, 3])
 })
