@@ -1,3 +1,4 @@
+import type { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
@@ -38,6 +39,27 @@ describe.each(roles)('onInvalid of writable() with %s', role => {
     const diverted = await write([...bad, { data: 'b' }], { input: 'entry' })
     expect(diverted).toEqual(bad.map((_, i) => `${i + 1} WAL_INVALID_ENTRY`))
     expect(await stored()).toEqual(['b'])
+  })
+
+  describe.each(['destroy', 'abort'])('if it calls %s()', call => {
+    test.each([
+      ['data', [1, Number.NaN, 3]],
+      ['lines', ['1\n', '{\n3\n']],
+    ] as const)('appends no later %s of the same write', async (input, chunks) => {
+      const { wal, stored } = await setup(json())
+      const controller = new AbortController()
+      const onInvalid = () => (call === 'abort' ? controller.abort() : sink.destroy(new Error('stop')))
+      const sink: Writable = wal.writable({ input, onInvalid, signal: controller.signal })
+      const closed = new Promise(resolve => sink.on('error', () => undefined).on('close', resolve))
+      sink.cork()
+      const written = chunks.map(chunk => new Promise(resolve => sink.write(chunk, resolve)))
+      sink.end()
+
+      await closed
+      expect(await written.at(-1)).toBe(sink.errored)
+      await wal.append(4)
+      expect(await stored()).not.toContain(3)
+    })
   })
 
   test('skips a batch whole', async () => {
