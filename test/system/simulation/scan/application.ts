@@ -355,7 +355,10 @@ class Program {
 
   #migrate(name: string): void {
     const durable = this.#disk.fileSystem.crashImage({ seed: 0 })
-    const newest = readSnapshots(durable, folderOf(this.#view(name).plan)).at(-1)
+    // A snapshot can outlast the truncation of its entries, and then has the highest index.
+    const newest = readSnapshots(durable, folderOf(this.#view(name).plan)).findLast(
+      ({ index, state }) => this.#history.at(index) === this.#history.itemOf(state),
+    )
     const isPromised = newest?.revision === this.#releases.of(name).revision && !this.#model.endangered.has(name)
     this.#releases.migrate(name, isPromised ? newest.index : undefined)
   }

@@ -48,9 +48,14 @@ export class Tail {
     const item = this.#history.byId[data.id]
     const detail = `entry ${index} after ${this.last?.index} in ${JSON.stringify(this.#plan)}`
     if (item?.index !== index || !this.#selects(item)) this.#run.alarm('safety:tail:wrong-entry', detail)
-    else if (this.#erasedAtStart.has(item)) this.#run.alarm('safety:tail:erased-entry', detail)
+    else if (this.#isErased(item)) this.#run.alarm('safety:tail:erased-entry', detail)
     else if (!this.#isNext(item)) this.#run.alarm('safety:tail:leaves-its-history', detail)
     this.last = item
+  }
+
+  /** Restoring a backup from before an erasure brings the entry back. */
+  #isErased(item: Item): boolean {
+    return this.#erasedAtStart.has(item) && this.#history.erased.has(item)
   }
 
   #selects({ key }: Item): boolean {

@@ -87,7 +87,10 @@ function exceedsReserve({ unsynced }: Service, message: string): boolean {
 
 /** Whether a segment that was damaged at this time has no key table. A power loss can tear one, and a cut outdate it. */
 function lacksKeyTable({ damages, disk, plan }: Service, at: number): boolean {
-  if (plan.steps.some(step => ['powerLoss', 'truncateAfter'].includes(step.do) && step.at < at)) return true
+  const causes = plan.steps.filter(
+    step => ['powerLoss', 'truncateAfter'].includes(step.do) || (step.do === 'failSync' && step.endsBy === 'crash'),
+  )
+  if (causes.some(step => step.at < at)) return true
   return damages.some(({ path, until }) => until > at && !disk.exists(path.replace(/\.wal$/, '.keys')))
 }
 
