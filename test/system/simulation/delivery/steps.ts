@@ -66,6 +66,7 @@ export function stepsOf(service: Service): Steps {
     service.run.trace('cutting after', index)
     service.fullReads++
     service.cutAt = Infinity
+    service.firstIndexBeforeCut = service.wal.firstIndex
     const startedAt = clock.now
     const record = { keptIndex: index, knownAt: Infinity }
     model.cuts.push(record)
@@ -74,6 +75,7 @@ export function stepsOf(service: Service): Steps {
     if (isDone) model.truncateAfter(index)
     if (isDone || service.wal.status !== 'failed') record.knownAt = clock.now
     service.cutAt = clock.now
+    service.firstIndexBeforeCut = 0
     service.hasCutIntoDamage ||= service.damages.some(({ until, lastIndex }) => until > startedAt && lastIndex > index)
     return isDone
   }

@@ -175,7 +175,7 @@ function reportsOnlyRealLosses(service: Service, consumer: Consumer): void {
     const { firstIndex, lastIndex, key } = loss
     const detail = JSON.stringify(loss)
     // A follower sees reset() only at its next poll.
-    const retainedFrom = Math.max(service.wal.firstIndex, consumer.log.firstIndex)
+    const retainedFrom = Math.max(service.wal.firstIndex, consumer.log.firstIndex, service.firstIndexBeforeCut)
     if (lastIndex >= retainedFrom) consumer.alarm('safety:retained-entry-reported-lost', detail)
     if (!service.mayLose(consumer, lastIndex)) consumer.alarm('safety:hold-ignored', detail)
 
