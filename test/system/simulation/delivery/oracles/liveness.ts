@@ -160,7 +160,9 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
     const lane = ledger.laneOf(message)
     const failure = policy.failures.get(lane)
     const isFull = lingerMs > 0 && hasFullChunk(lane)
-    const isRetry = failure !== undefined && policy.isIntact(failure.call.messages)
+    // If the model was unsure of the decision, a failure outlasts the entries that were given up for it.
+    const failed = failure?.call.messages ?? []
+    const isRetry = failed.some(one => ledger.owes(one)) && policy.isIntact(failed)
     const readyAt = Math.max(
       message.storedAt!,
       consumer.resumedAt + resumeMs,

@@ -65,6 +65,7 @@ export async function checkRead(
   await reading.ended
   run.trace('read ended:', `${reading}`, reading.error?.message)
   if (life === service.life && reading.error) service.emit('rejection', operation, reading.error)
+  if (plan.way === 'reverse' && reading.error?.code === 'WAL_CORRUPT') service.emit('bisected', reading.error)
   // The acknowledgments of what the reader has passed can still be on their way.
   await sleep(SECOND)
   judge()

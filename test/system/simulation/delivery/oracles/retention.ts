@@ -1,6 +1,6 @@
 // The files of the log stay within the limits, and none is deleted without a reason.
 import { basename } from 'node:path/posix'
-import { allows } from '../../exceptions.js'
+import { allows, Excuses } from '../../exceptions.js'
 import { after, clock, SECOND, since } from '../../time.js'
 import type { Message } from '../model.js'
 import { SAMPLE_INTERVAL_MS } from '../sample.js'
@@ -52,9 +52,14 @@ function deletesOnlyForAReason(service: Service): void {
 
   /** The segments that crash recovery has begun while the whole log was too small for a rotation. They do not count. */
   const splits = new Set<string>()
+  let earlierFiles: string[] = []
+  service.on('ending', () => (earlierFiles = filesOf(service)))
   service.on('open', hasFailed => {
     const isSmall = bytesOf(model.messages) < (plan.wal.segmentMaxBytes ?? 0) / 2
-    if (hasFailed && service.survivingIndex > 0 && isSmall) splits.add(segmentsOf(service).at(-1)!.name)
+    if (!hasFailed || service.survivingIndex === 0 || !isSmall) return
+    // If only the fsync of a checkpoint has failed, the log has closed cleanly, and continues in the same segment.
+    const { name } = segmentsOf(service).at(-1)!
+    if (!earlierFiles.includes(name)) splits.add(name)
   })
 
   /** Recovery deletes leftovers. What is deleted after it, also before the service is up, is the work of retention. */
@@ -126,6 +131,8 @@ function startsWhereItsFilesDo(service: Service): void {
     // The index moves before the files are deleted, so they have until the next sample.
     const firstIndex = Math.min(previous, service.wal.firstIndex)
     previous = service.wal.firstIndex
+    // On a slow disk, the deletion of hundreds of files takes longer than that.
+    if (since(service.disk.unlinkedAt) < SECOND) return
     if (firstIndex > Math.max(segmentsOf(service)[0]!.firstIndex, service.truncatedBefore))
       service.run.alarm('retention:entries-hidden', `the log starts at ${firstIndex}`)
   })
@@ -183,7 +190,9 @@ function deletesWhatIsDue(service: Service): void {
   )
   const patienceMs =
     2 * SAMPLE_INTERVAL_MS + 2 * Math.max(0, ...consumers.map(one => one.plan.checkpointIntervalMs ?? 0))
-  let due = { name: '', since: 0 }
+  const excuses = new Excuses()
+  /** `acceptedIndex` is the log's last index at the first sample that finds the deletion pending. */
+  let due: { name: string; since: number; acceptedIndex?: number } = { name: '', since: 0 }
   /** A log without space cannot seal its active segment. */
   let pausedAt = 0
   /** When a restored log was first written to. */
@@ -216,7 +225,11 @@ function deletesWhatIsDue(service: Service): void {
         (isBehindCut || (handle?.checkpointIndex ?? 0) < last || (ledger.heads()[0]?.index ?? Infinity) <= last),
     )
     const canDelete = !isHeld && service.backups.size === 0 && pausedAt < clock.now
-    if (!isDue || !canDelete || due.name !== name) due = { name, since: clock.now }
-    else if (since(due.since, service.openedAt) > patienceMs) service.run.alarm('retention:deleted-late', name)
+    if (!isDue || !canDelete || due.name !== name) return void (due = { name, since: clock.now })
+
+    due.acceptedIndex ??= service.wal.lastIndex
+    excuses.note({ queuedDeletion: service.wal.committedIndex < Math.min(due.acceptedIndex, service.wal.lastIndex) })
+    if (since(due.since, service.openedAt) > patienceMs && !excuses.cover(patienceMs))
+      service.run.alarm('retention:deleted-late', name)
   })
 }

@@ -61,10 +61,17 @@ function readsInProportion(service: Service): void {
   const { disk, model, consumers } = service
   const HEADER_BYTES = 8192
   const firstReadBytes = () => Math.min(model.bytes, 256 * 1024)
+  const sizeOf = (segment?: string) => service.wal.segments().find(({ path }) => path === segment)?.bytes ?? 0
 
   // A run that starts reads ahead of its checkpoint.
   let readAheadBytes = 0
   for (const consumer of consumers) consumer.on('run', () => (readAheadBytes += firstReadBytes()))
+
+  // Each halving takes up to two reads. A follower tries each of them four times, and then examines the segment.
+  let bisectionBytes = 0
+  service.on('bisected', ({ segment }) => {
+    bisectionBytes += 2 * Math.log2(model.messages.length) * 5 * sizeOf(segment)
+  })
 
   // These costs are fixed, so they get no factor.
   let fixedBytes = 0
@@ -74,14 +81,13 @@ function readsInProportion(service: Service): void {
   // damage, and in one of a single entry. Each scans the segment, to rule out a wrong offset.
   service.on('rejection', ({ name }, { code, segment }) => {
     if (!allows('damagedEntry', name === 'command' && code === 'WAL_CORRUPT')) return
-    const segmentBytes = service.wal.segments().find(({ path }) => path === segment)?.bytes ?? 0
-    fixedBytes += 3 * (model.bytes + segmentBytes)
+    fixedBytes += 3 * (model.bytes + sizeOf(segment))
   })
   // However few entries a segment has, compression copies its header, and a follower reads that and the one before it.
   service.on('open', () => service.wal.on('rotate', () => (fixedBytes += 4 * HEADER_BYTES)))
 
   service.on('rest', () => {
-    const neededBytes = model.bytes * (service.fullReads + consumers.length) + readAheadBytes + 200_000
+    const neededBytes = model.bytes * (service.fullReads + consumers.length) + readAheadBytes + bisectionBytes + 200_000
     if (disk.segmentBytesRead > 8 * neededBytes + fixedBytes + 2 * model.bytes * service.readers)
       service.run.alarm('work:read-amplification', `read ${disk.segmentBytesRead} bytes for ${model.bytes} appended`)
   })
