@@ -84,6 +84,22 @@ describe('maxAgeMs', () => {
     expect(sink.calls).toEqual([[1], [2]])
   })
 
+  it.each(MODES)('keeps a pause although an entry has expired on arrival, with %j', async mode => {
+    const { sink, skipped, run, append, pass } = await outage()
+    await append(0)
+    run({ ...mode, maxAgeMs: 5000, onError: () => ({ retryAfterMs: 8000 }) })
+    await pass(0)
+    await pass(5001)
+    await append(9000)
+    await until(() => skipped.length === 2)
+
+    await append(0)
+    await pass(2998)
+    expect(sink.calls).toEqual([[1]])
+    await pass(1)
+    expect(sink.calls).toEqual([[1], [3]])
+  })
+
   it.each(MODES)('leaves health() failing while every entry expires, with %j', async mode => {
     const { wal, sink, run, append, pass } = await outage()
     sink.isDown = false

@@ -179,10 +179,11 @@ export class KeyedExecutor {
   #removeLane(lane: Lane): void {
     const { key, retry } = lane
     this.#lanes.delete(key ?? lane)
-    if (!lane.isRetrying) return
-
     this.#config.status.endRetry(retry)
-    if (key !== undefined && retry.notBefore > this.#config.clock.monotonic()) this.#pausedKeys.set(key, retry)
+    // A lane can have inherited a pause without ever waiting for it, if its entries had expired on arrival.
+    if (key === undefined || retry.reason !== 'pause') return
+
+    if (retry.notBefore > this.#config.clock.monotonic()) this.#pausedKeys.set(key, retry)
     if (this.#pausedKeys.size > this.#limit) this.#pausedKeys.delete(this.#pausedKeys.keys().next().value)
   }
 
