@@ -138,6 +138,27 @@ describe('a follower', () => {
     expect(await indexesOf(follower)).toEqual(LIVE)
   })
 
+  it('closes its files if a restored copy has had as many compactions as the original', async () => {
+    const { fs, wal } = await filledLog()
+    await wal.append('other', { key: 'other' })
+    await wal.backup('/backup')
+    await wal.deleteKey('other', 'tombstone')
+    await wal.compact()
+    await wal.close()
+    const follower = track(await follow(fs))
+    await refresh(follower)
+    expect((await follower.get(1)).data).toBe('SECRET 1')
+
+    await fs.rename(directory, '/replaced')
+    await fs.rename('/backup', directory)
+    const restored = track(await openLog(fs))
+    await restored.deleteKey('gone', 'tombstone')
+    await restored.compact()
+    await refresh(follower)
+    await expect(follower.get(1)).rejects.toMatchObject({ code: 'WAL_ERASED' })
+    expect(await indexesOf(follower)).toEqual(await indexesOf(restored))
+  })
+
   it('drops its key tables, and so agrees with the writer after the deletion is truncated', async () => {
     const { fs, wal } = await filledLog()
     const follower = track(await follow(fs))
