@@ -220,6 +220,8 @@ class Service {
       // The log can fail before onOwner is called. Its process keeps answering until a health check ends it.
       serve: (owned: Wal<unknown>) => {
         server.owned = owned.once('fail', () => after(400, () => this.#kill(server)))
+        owned.on('pause', ({ attempt }) => this.#run.trace('the log is paused, attempt', attempt))
+        owned.on('resume', () => this.#run.trace('the log resumes'))
         return {}
       },
       onOwner: (owned: Wal<unknown>, signal: AbortSignal) => this.#uplink?.run(owned, signal),
@@ -259,8 +261,7 @@ class Service {
     }
     const durationMs = { kill: 0, fillDisk: SECOND, freeze: 3 * SECOND }[step.do as string]
     if (durationMs !== undefined) cluster.trouble(durationMs)
-    // A paused log retries with backoff.
-    if (step.do === 'fillDisk') cluster.pausedUntil = clock.now + 2 * durationMs! + SECOND
+    if (step.do === 'fillDisk') cluster.diskIsFull(durationMs!)
 
     if (step.do === 'powerLoss') this.#losePower()
     else if (step.do === 'powerLossAfterDuplicate') this.#losesPowerAfterDuplicate = true

@@ -8,6 +8,8 @@ import type { Process } from '../world/processes.js'
 
 export const TIMEOUT_MS = 2 * SECOND
 export const RETRY_MS = 300
+/** The longest time between two attempts of a paused log. */
+const MAX_BACKOFF_MS = 5 * SECOND
 /** The errors that a fault explains. ECONNRESET stands for a server that has died. */
 export const RETRIED = [
   'ECONNRESET',
@@ -42,6 +44,7 @@ export class Cluster {
   trimmedBefore = 1
   /** Until when the log may be paused by a full disk. */
   pausedUntil = -Infinity
+  #pausedSince = 0
   #troubledUntil = -Infinity
 
   get owner(): Server | undefined {
@@ -62,6 +65,14 @@ export class Cluster {
   /** Records a fault. A clean handover is none. */
   trouble(forMs: number): void {
     this.#troubledUntil = Math.max(this.#troubledUntil, clock.now + forMs + TIMEOUT_MS)
+  }
+
+  /** A paused log doubles its delay from one second. If the disk fills again before it has resumed, that backoff continues. */
+  diskIsFull(forMs: number): void {
+    if (clock.now > this.pausedUntil) this.#pausedSince = clock.now
+    const fullUntil = clock.now + forMs
+    this.pausedUntil = fullUntil + Math.min(fullUntil - this.#pausedSince + SECOND, MAX_BACKOFF_MS)
+    this.#troubledUntil = Math.max(this.#troubledUntil, this.pausedUntil)
   }
 
   wasTroubled(since: number): boolean {
