@@ -212,7 +212,12 @@ function neverStalls(service: Service, consumer: Consumer): void {
   const { sink, policy, ledger, timeoutMs, plan } = consumer
   const excuses = new Excuses()
   let progressAt = 0
-  const progress = () => (progressAt = clock.now)
+  /** It does not shrink when a fault ends, because the wait so far was under that fault. */
+  let limitMs = 0
+  function progress(): void {
+    progressAt = clock.now
+    limitMs = 0
+  }
   consumer.on('giveUp', progress).on('lost', progress)
   consumer.on('reply', (_call, { status }) => status === 200 && progress())
   /** A call takes as long as the sink was slow when it began. */
@@ -234,7 +239,7 @@ function neverStalls(service: Service, consumer: Consumer): void {
 
   consumer.on('sample', sample => {
     const deliverable = sample.owed.filter(message => !sink.blocks(message) && !timesOut([message]))
-    if (deliverable.length === 0) return void progress()
+    if (deliverable.length === 0) return progress()
     if (consumer.handle === undefined) {
       progress()
       return tally('not running')
@@ -266,7 +271,7 @@ function neverStalls(service: Service, consumer: Consumer): void {
     // The `Retry-After` of one key's outage pauses all keys of a fixed URL.
     const pauses = consumer.pausesAsAWhole ? [...policy.failures.values()].map(({ retryAfterMs }) => retryAfterMs) : []
     const attemptMs = Math.max(policy.maxDelayMs, ...pauses) + (plan.options.lingerMs ?? 0) + permitMs + callMs
-    const limitMs = MINUTE + (sink.has('flaky', 'store-then-fail', 'rate') ? 12 : 2) * attemptMs
+    limitMs = Math.max(limitMs, MINUTE + (sink.has('flaky', 'store-then-fail', 'rate') ? 12 : 2) * attemptMs)
     if (since(progressAt, service.openedAt) > limitMs && !excuses.cover(limitMs))
       consumer.alarm(`liveness:stall:${faultKinds(consumer)}`, describe(sample))
   })
