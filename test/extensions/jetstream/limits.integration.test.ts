@@ -312,6 +312,20 @@ describe('a paused log', () => {
     expect([await pending, (await storedData(nats.nc, name)).at(-1)]).toEqual([6, '6'])
   })
 
+  it('tries again on close() if a retry that began before the call is refused', async () => {
+    const { wal, name, stream, paused } = await openFull()
+    const pending = wal.append('6')
+    await paused()
+    stream.gate.isClosed = true
+    const resumed = wal.resume()
+    await eventually(() => stream.gate.waiting)
+    stream.isFull = false
+    const closed = wal.close()
+    stream.gate.open()
+    await Promise.all([resumed, closed, pending])
+    expect((await storedData(nats.nc, name)).slice(4)).toEqual(['5', '6'])
+  })
+
   it('does not wait for a stream leader on close()', async () => {
     const { wal, stream, paused } = await openFull()
     const pending = walError(wal.append('6'), 'WAL_NO_SPACE')

@@ -29,7 +29,6 @@ describe('a stream that ends after close() has discarded', () => {
     const sink = wal.writable({ input: 'batch' })
     sink.write({ entries: [], producer: { id: 'source', sequence: 1 } })
     await until(() => wal.status === 'paused')
-    isFull = false
     await Promise.all([wal.close(), walError(finished(sink.end()), 'WAL_NO_SPACE')])
   })
 })

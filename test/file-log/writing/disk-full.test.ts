@@ -1,7 +1,9 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
+import { internalsOf } from '../../../src/core/internals.js'
 import type { WalOptions } from '../../../src/core/types/opening.js'
 import { DiskSwitch } from '../../../src/extensions/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
+import type { FileLog } from '../../../src/file-log/file-log.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { openLog } from '../../helpers/open-log.js'
 import { turns, until, walError } from '../../helpers/waiting.js'
@@ -118,6 +120,7 @@ describe('close() on a full disk', () => {
     fs.failNth(1, {
       error: 'ENOSPC',
       applied: true,
+      sticky: true,
       filter: ({ kind, path }) => kind === 'write' && path.endsWith('.wal'),
     })
     const rejected = walError(wal.append('rejected'), 'WAL_NO_SPACE')
@@ -153,6 +156,35 @@ describe('close() on a full disk', () => {
     const again = await open()
     expect(again.lastIndex).toBe(2)
     await again.close()
+  })
+
+  it('tries again if a retry that began before the call fails', async () => {
+    const { disk, wal, pending } = await paused()
+    disk.set('ok')
+    // A write that lacks space is repeated without preallocation, so one fault of the disk is not enough.
+    const { store } = (internalsOf(wal)!.log as FileLog<string, string>).writer
+    vi.spyOn(store, 'write').mockRejectedValueOnce(Object.assign(new Error('full'), { code: 'ENOSPC', errno: -28 }))
+    const resuming = wal.resume()
+    await Promise.all([wal.close(), resuming, pending])
+    expect(wal.durableIndex).toBe(2)
+  })
+
+  it('runs the waiting rotations and truncations if space is back', async () => {
+    const { disk, wal, open } = await setUp()
+    disk.set('full')
+    const calls = [wal.append('a'), wal.rotate(), wal.append('b'), wal.truncateBefore(3)]
+    await until(() => wal.status === 'paused')
+    await turns()
+    disk.set('ok')
+    await Promise.all([wal.close(), ...calls])
+    await using again = await open()
+    expect([again.firstIndex, again.lastIndex]).toEqual([3, 3])
+  })
+
+  it('rejects if its last try fails the log', async () => {
+    const { disk, wal, pending } = await paused()
+    disk.set('broken')
+    await Promise.all([walError(wal.close(), 'WAL_FAILED'), walError(pending, 'WAL_FAILED')])
   })
 
   it('completes a truncateBefore() in flight', async () => {

@@ -1,3 +1,4 @@
+import { finished } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
 import { turns, until, walError } from '../../helpers/waiting.js'
 import {
@@ -238,18 +239,35 @@ export function watermarkSuite(createFixture: SimulatedFixtureFactory): void {
         await wal.resume()
       })
 
-      test('closing a paused log rejects and discards its pending entries', async () => {
+      test('closing a paused log discards the pending entries that still do not fit', async () => {
         const fixture = createFixture()
         const wal = await fixture.open({ sync })
         await fill(wal, 2)
         fixture.setDisk('full')
         const pending = walError(wal.append('c'), 'WAL_NO_SPACE')
         await until(() => wal.status === 'paused')
-        fixture.setDisk('ok')
         await wal.close()
         await pending
+        fixture.setDisk('ok')
         const reopened = await fixture.open({ sync })
         expect([reopened.lastIndex, reopened.recoveryReport.clean]).toEqual([2, true])
+      })
+
+      test("close() in a 'pause' listener stores the pending entries if space is back", async () => {
+        const fixture = createFixture()
+        const wal = await fixture.open({ sync })
+        fixture.setDisk('full')
+        const pending = [wal.append('a'), finished(wal.writable().end('b'))]
+        const closed = new Promise(resolve =>
+          wal.once('pause', () => {
+            fixture.setDisk('ok')
+            resolve(wal.close())
+          }),
+        )
+        await Promise.all([...pending, closed])
+        expect(watermarks(wal)).toEqual([2, 2, 2])
+        const reopened = await fixture.open({ sync })
+        expect([await collectData(reopened.replay()), reopened.recoveryReport.clean]).toEqual([['a', 'b'], true])
       })
     },
   )
