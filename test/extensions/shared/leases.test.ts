@@ -1,6 +1,7 @@
 import { finished } from 'node:stream/promises'
-import { describe, expect, it, vi } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { internalsOf } from '../../../src/core/internals.js'
+import { Link } from '../../../src/extensions/shared/link.js'
 import type { FileLog } from '../../../src/file-log/file-log.js'
 import type { Wal } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
@@ -64,4 +65,17 @@ describe.runIf(CAN_SHARE)('the producer id of a stream on a shared log is free a
     await owner.close()
     expect(await resume(client)).toBe(1)
   })
+})
+
+it.runIf(CAN_SHARE)('settled() of an aborted stream without a producer does not wait for the release', async () => {
+  const { client } = await ownerAndClient()
+  const release = vi.spyOn(Link.prototype, 'release').mockReturnValue(deferred<void>().promise)
+  onTestFinished(() => release.mockRestore())
+  const abort = new AbortController()
+  const stream = client.writable({ signal: abort.signal })
+  stream.write('stored')
+
+  abort.abort()
+  await rejection(finished(stream))
+  expect(await stream.settled()).toMatchObject({ committedEntries: 1 })
 })
