@@ -1,6 +1,6 @@
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import type { Wal } from '../../../src/index.js'
+import { snapshotStore, type Wal } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { openLog } from '../../helpers/open-log.js'
 import { walError } from '../../helpers/waiting.js'
@@ -28,6 +28,9 @@ describe('a log whose fsync has failed', () => {
     ['tail() from an index', async wal => wal.tail({ from: 3 }).toArray()],
     ['replay() from a version', async wal => wal.replay({ key: 'k', fromVersion: 3 }).toArray()],
     ['seek()', async wal => wal.consumer('mailer').seek(3)],
+    ['checkpoint()', async wal => wal.consumer('mailer').checkpoint(3)],
+    ['entryId()', wal => wal.entryId(3)],
+    ['save()', wal => snapshotStore('/snapshots', { fileSystem: new SimulatedFileSystem() }).save(wal, 3, {})],
   ])('reports the failure to %s among the unsynced entries', async (_, read) => {
     const { wal, fail } = await setUp()
     await fail()
