@@ -26,7 +26,7 @@ export class Disk {
   /** When the latest shortage of space ends or has ended. */
   fullUntil = -Infinity
   firstFullAt = Infinity
-  unlinkedAt = -Infinity
+  segmentUnlinkedAt = -Infinity
   /** Called just before a file is deleted. */
   onUnlink: ((path: string) => void) | undefined
   readonly #latencyMs: number
@@ -153,10 +153,8 @@ export class Disk {
 
   #countAndFail({ kind, path, position = 0, length = 0 }: SimulatedOperation): boolean {
     this.operations++
-    if (kind === 'unlink') {
-      this.unlinkedAt = clock.now
-      this.onUnlink?.(path)
-    }
+    if (kind === 'unlink') this.onUnlink?.(path)
+    if (kind === 'unlink' && path.endsWith('.wal')) this.segmentUnlinkedAt = clock.now
     if (kind !== 'read') return false
     if (/\/\d{8}/.test(path)) this.segmentBytesRead += length
     return this.#badSectors.some(

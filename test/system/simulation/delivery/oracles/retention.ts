@@ -132,7 +132,7 @@ function startsWhereItsFilesDo(service: Service): void {
     const firstIndex = Math.min(previous, service.wal.firstIndex)
     previous = service.wal.firstIndex
     // On a slow disk, the deletion of hundreds of files takes longer than that.
-    if (since(service.disk.unlinkedAt) < SECOND) return
+    if (since(service.disk.segmentUnlinkedAt) < SECOND) return
     if (firstIndex > Math.max(segmentsOf(service)[0]!.firstIndex, service.truncatedBefore))
       service.run.alarm('retention:entries-hidden', `the log starts at ${firstIndex}`)
   })
