@@ -1,3 +1,4 @@
+import { once } from 'node:events'
 import { setImmediate } from 'node:timers/promises'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { shipWal, verifyArchive, type WalShipper } from '../../../src/extensions/ship/index.js'
@@ -10,6 +11,42 @@ import { sharedFixture } from '../shared/helpers.js'
 import { ArchiveFixture, fill, shippedLog, unreachable } from './fixture.js'
 import { MemoryStore } from './memory-store.js'
 import { logWithView } from './view-fixture.js'
+
+/** Fills the disk, and returns an append that waits for space. */
+async function pause({ fixture, wal }: Awaited<ReturnType<typeof shippedLog>>) {
+  fixture.fs.failNth(1, {
+    error: 'ENOSPC',
+    sticky: true,
+    filter: ({ kind, path }) => kind === 'write' && path.includes('.wal'),
+  })
+  const appended = wal.append('waiting')
+  await once(wal, 'pause')
+  return { appended }
+}
+
+describe("a shipper's close() on a paused log", () => {
+  it('ships an earlier append that is acknowledged during the call', async () => {
+    const log = await shippedLog({ logger: fakeLogger().logger })
+    const { fixture, wal, shipper, store } = log
+    await fill(wal, 5)
+    const { appended } = await pause(log)
+    store.before = async () => {
+      fixture.fs.clearFaults()
+      await wal.resume()
+    }
+    await fixture.drive(shipper.close())
+    expect(shipper.shippedIndex).toBe(await appended)
+  })
+
+  it('logs that the archive lacks the appends that still wait', async () => {
+    const logger = { ...fakeLogger().logger, error: vi.fn() }
+    const log = await shippedLog({ logger }, { logger })
+    const { appended } = await pause(log)
+    await log.shipper.close()
+    expect(logger.error).toHaveBeenCalledWith(expect.anything(), 'shipper closed before all entries were archived')
+    await Promise.all([log.wal.close(), walError(appended, 'WAL_NO_SPACE')])
+  })
+})
 
 describe("a log's close()", () => {
   it.each(['close', Symbol.asyncDispose] as const)('waits for the last entries of each shipper (%s)', async close => {
@@ -144,6 +181,21 @@ describe('the pause before a retry', () => {
     recover()
     fixture.clock.advance(1000)
     await Promise.all(waits)
+  })
+
+  it('lasts a second while the log is paused, and then grows again', async () => {
+    const log = await inLongPause()
+    const { fixture, wal, shipper } = log
+    const delays: number[] = []
+    shipper.on('retry', ({ delayMs }) => delays.push(delayMs))
+    await pause(log)
+    await fixture.advanceUntil(() => delays.length >= 3)
+    expect(Math.max(...delays)).toBeLessThanOrEqual(1000)
+
+    fixture.fs.clearFaults()
+    await wal.resume()
+    await fixture.advanceUntil(() => delays.at(-1)! > 1000)
+    log.recover()
   })
 
   it('grows again after the caller has given up', async () => {
