@@ -88,6 +88,17 @@ it('reserved space is not released for errors other than ENOSPC', async () => {
   await wal.close().catch(() => undefined)
 })
 
+it.each(['open', 'paused'])('appends do not get the reserve that a checkpoint released while %s', async status => {
+  const { fs, wal } = await setUp({ sync: 'never', reserveBytes: 256 << 10 })
+  fs.capacityBytes = fs.usedBytes
+  if (status === 'open') await wal.consumer('sink').seek(2)
+  wal.submit('x'.repeat(30_000))
+  await until(() => wal.status === 'paused' || wal.committedIndex === 2)
+  if (status === 'paused') await wal.consumer('sink').seek(2)
+  await walError(wal.resume(), 'WAL_NO_SPACE')
+  await wal.close()
+})
+
 it('reserveBytes: 0 deletes existing reserve files', async () => {
   const fs = new SimulatedFileSystem()
   const reserved = async () => (await fs.list('/log')).filter(name => name.startsWith('reserve')).length
@@ -125,7 +136,14 @@ describe('close() on a full disk', () => {
     })
     const rejected = walError(wal.append('rejected'), 'WAL_NO_SPACE')
     await until(() => wal.status === 'paused')
+    // close() later truncates and syncs again, but the power can fail before that.
+    const syncsRejected: boolean[] = []
+    fs.slow = ({ kind, path }) => {
+      if (kind === 'sync' && path.endsWith('.wal')) syncsRejected.push(fs.contents(path).includes('rejected'))
+      return undefined
+    }
     await Promise.all([wal.close(), rejected])
+    expect(new Set(syncsRejected)).toEqual(new Set([false]))
     for (const seed of range(1, 10)) {
       await using again = await openLog(fs.crashImage({ seed }))
       expect(again.lastIndex).toBe(1)
