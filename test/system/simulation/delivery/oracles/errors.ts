@@ -101,6 +101,9 @@ function explainsFailure(service: Service, consumer: Consumer, error: WalError):
   if (error instanceof SinkError || error instanceof HttpError || error.code === 'WAL_TIMEOUT') return policy.mayStop
   if (plan.failures !== undefined && Object(error).code === 'EPIPE') return policy.mayStop
   if (error instanceof ReportError) return !policy.retriesLossReportsForEver
+  // This includes a dead letter, which first looks up its key to see whether the entry is deleted.
+  if (error.code === 'WAL_IO' || error.code === 'WAL_CORRUPT')
+    return allows('damagedEntry', service.damagedUntil > runStartedAt)
   // The run waits for a dead-letter function that is out of space.
   if (error instanceof AggregateError) return error.errors[0] instanceof ReportError && error.code === undefined
 
@@ -108,9 +111,6 @@ function explainsFailure(service: Service, consumer: Consumer, error: WalError):
     case 'WAL_TRUNCATED':
       if (error.lost !== 'before') return service.cutAt >= 0
       return !plan.hasOnLost && service.mayLose(consumer, consumer.log.firstIndex - 1)
-    case 'WAL_IO':
-    case 'WAL_CORRUPT':
-      return allows('damagedEntry', service.damagedUntil > runStartedAt)
     case 'WAL_INVALID_ENTRY':
       return hasBadDecoder()
     case 'WAL_NO_SPACE': {
