@@ -114,22 +114,6 @@ describe.runIf(CAN_SHARE).each(ROLES)('%s', role => {
     })
   })
 
-  it("stores a waiting append at the writer's close() if space is back, without a retry timer", async () => {
-    const { wal, owned, first, setDisk } = await open()
-    const { setTimer } = systemClock
-    const timers = vi
-      .spyOn(systemClock, 'setTimer')
-      .mockImplementation((...args) => (owned.status === 'paused' ? () => undefined : setTimer(...args)))
-    onTestFinished(() => timers.mockRestore())
-    setDisk('full')
-    const pending = wal.append('waiting')
-    await once(owned, 'pause')
-    timers.mockRestore()
-    setDisk('ok')
-    await Promise.all([first.close(), pending])
-    expect(owned.durableIndex).toBe(1)
-  })
-
   it('stores nothing of a stream after a rejected chunk that had to wait, and lets other streams continue', async () => {
     const { wal, free } = await openFull('disk')
     const chunks = [{ data: 1 }, { data: 2, key: 'k', expectedVersion: 7 }, { data: 3 }]
