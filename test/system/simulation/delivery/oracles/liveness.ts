@@ -220,6 +220,8 @@ function neverStalls(service: Service, consumer: Consumer): void {
   }
   consumer.on('giveUp', progress).on('lost', progress)
   consumer.on('reply', (_call, { status }) => status === 200 && progress())
+  // The handler's own append waits behind the earlier ones, so each commit brings it closer.
+  service.on('open', () => service.wal.on('commit', () => consumer.appending.size > 0 && progress()))
   /** A call takes as long as the sink was slow when it began. */
   const latencies = new WeakMap<Call, number>()
   consumer.on('call', call => latencies.set(call, sink.latencyOf(call.messages)))
