@@ -1,7 +1,7 @@
 import { health } from '../../../../src/index.js'
 import { allows } from '../exceptions.js'
 import type { Run } from '../run.js'
-import { clock, SECOND } from '../time.js'
+import { after, clock, SECOND } from '../time.js'
 import { FAULTS, type History } from './history.js'
 import type { Member } from './member.js'
 
@@ -14,8 +14,11 @@ export function checkHealth(history: History, member: Member, run: Run): void {
   if (!ok && !hadFault && !allows('hiddenQueue', history.hasHiddenQueue))
     run.alarm('health:fails-without-cause', reasons.join(' '))
 
-  const overdue = [...member.running.values()].filter(startedAt => clock.now - startedAt > 1.1 * timeoutMs)
+  const isStuck = () =>
+    [...member.running.values()].filter(startedAt => clock.now - startedAt > 1.1 * timeoutMs).length >= maxRunningCalls
   // The owner cannot notice anything while its event loop is blocked.
   const hasTimers = !history.had(['stall'], clock.now - timeoutMs, clock.now) && !history.hasHiddenQueue
-  if (ok && hasTimers && overdue.length >= maxRunningCalls) run.alarm('health:passes-while-stuck')
+  if (!ok || !hasTimers || !isStuck()) return
+  // Functions that compute block it too, so the timers that are already due get their turn first.
+  after(1, () => isStuck() && health(member.wal!).ok && run.alarm('health:passes-while-stuck'))
 }

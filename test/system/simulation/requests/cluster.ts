@@ -44,7 +44,6 @@ export class Cluster {
   trimmedBefore = 1
   /** Until when the log may be paused by a full disk. */
   pausedUntil = -Infinity
-  #pausedSince = 0
   #troubledUntil = -Infinity
 
   get owner(): Server | undefined {
@@ -67,11 +66,9 @@ export class Cluster {
     this.#troubledUntil = Math.max(this.#troubledUntil, clock.now + forMs + TIMEOUT_MS)
   }
 
-  /** A paused log doubles its delay from one second. If the disk fills again before it has resumed, that backoff continues. */
+  /** A paused log doubles its delay after each failed attempt. Truncations cause attempts too, so it can soon be the longest. */
   diskIsFull(forMs: number): void {
-    if (clock.now > this.pausedUntil) this.#pausedSince = clock.now
-    const fullUntil = clock.now + forMs
-    this.pausedUntil = fullUntil + Math.min(fullUntil - this.#pausedSince + SECOND, MAX_BACKOFF_MS)
+    this.pausedUntil = clock.now + forMs + MAX_BACKOFF_MS
     this.#troubledUntil = Math.max(this.#troubledUntil, this.pausedUntil)
   }
 
