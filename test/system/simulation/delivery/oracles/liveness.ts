@@ -149,7 +149,8 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
     let bytes = 0
     let count = 0
     const last = ledger.queueOf(lane).find(message => {
-      if (!ledger.owes(message)) return false
+      // A follower never sees the entries that retention deletes between two of its polls.
+      if (!ledger.owes(message) || message.index! < consumer.log.firstIndex) return false
       bytes += message.data.filler.length
       return ++count >= chunkMaxEntries || bytes >= chunkMaxBytes
     })
