@@ -11,6 +11,8 @@ export interface Call {
   /** When that process was last greeted by an owner. */
   greetedAt(): number
   startedAt?: number
+  /** When its function had done the work that `workMs` stands for. */
+  workedAt?: number
   endedAt?: number
   /** `'ok'` or an error code. Missing if the caller was killed first. */
   outcome?: string

@@ -67,17 +67,10 @@ function checkDeadlines(history: History, run: Run): void {
   }
 }
 
-/**
- * The calls of one commit are answered together, and a period holds only a few commits. It is therefore widened to the
- * nearest answers, or the rate would depend on which side of its ends a commit falls.
- */
-function successesPerMs({ calls, plan: { workMs } }: History, from: number, to: number): number {
-  const times = calls.flatMap(call => (call.outcome === 'ok' ? [call.endedAt!] : [])).sort((a, b) => a - b)
-  const start = times.findLast(time => time <= from) ?? from
-  // The answers to one group of calls can be one function apart.
-  const first = times.find(time => time >= to) ?? to
-  const end = times.findLast(time => time >= first && time <= first + workMs + 1) ?? to
-  return times.filter(time => time > start && time <= end).length / (end - start)
+/** A success counts when its work was done. The answers come in a few large groups, so their rate in a period is luck. */
+function successesPerMs({ calls }: History, from: number, to: number): number {
+  const successes = calls.filter(({ outcome, workedAt }) => outcome === 'ok' && workedAt! > from && workedAt! <= to)
+  return successes.length / (to - from)
 }
 
 /** The service must be back to normal one timeout after the last excess call. Retries prolong the excess. */
