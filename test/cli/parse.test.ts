@@ -41,12 +41,19 @@ it('refuses a time without a zone in a filter', async () => {
   await expect(after('2026-03-01T07:00:00-05:00')).resolves.toBeTypeOf('function')
 })
 
-it.each(['20260301', '202603011200', '20260301120000', '1772366400', '1772366400.5', '1772366400000000'])(
-  'refuses the time %s, which could be a date or have another unit',
-  text => {
-    expect(() => time('--at', text)).toThrow('13 digits')
-  },
-)
+it.each([
+  '2026',
+  '202603',
+  '600',
+  '20260301',
+  '202603011200',
+  '20260301120000',
+  '1772366400',
+  '1772366400.5',
+  '1772366400000000',
+])('refuses the time %s, which could be a date or have another unit', text => {
+  expect(() => time('--at', text)).toThrow('13 digits')
+})
 
 it.each(['1772366400000', '1772366400000.5', '0'])('takes %s as Unix milliseconds', text => {
   expect(time('--at', text)).toBe(Number(text))
