@@ -29,6 +29,7 @@ describe('a log whose fsync has failed', () => {
     ['replay() from a version', async wal => wal.replay({ key: 'k', fromVersion: 3 }).toArray()],
     ['seek()', async wal => wal.consumer('mailer').seek(3)],
     ['checkpoint()', async wal => wal.consumer('mailer').checkpoint(3)],
+    ['waitForProcessed()', wal => wal.waitForProcessed('mailer', 2, { timeoutMs: 1 })],
     ['entryId()', wal => wal.entryId(3)],
     ['save()', wal => snapshotStore('/snapshots', { fileSystem: new SimulatedFileSystem() }).save(wal, 3, {})],
   ])('reports the failure to %s among the unsynced entries', async (_, read) => {
@@ -45,6 +46,11 @@ describe('a log whose fsync has failed', () => {
       consumer.run(() => undefined),
       'WAL_FAILED',
     )
+  })
+
+  it('rejects a pending waitForProcessed() for a durable entry that no consumer is reading', async () => {
+    const { wal, fail } = await setUp()
+    await Promise.all([walError(wal.waitForProcessed('mailer', 1), 'WAL_FAILED'), fail()])
   })
 
   it('still reads the durable entries', async () => {
