@@ -79,3 +79,9 @@ it.runIf(CAN_SHARE)('settled() of an aborted stream without a producer does not 
   await rejection(finished(stream))
   expect(await stream.settled()).toMatchObject({ committedEntries: 1 })
 })
+
+it.runIf(CAN_SHARE)('a stream that is destroyed before its lease request was sent keeps its error', async () => {
+  const { client } = await ownerAndClient()
+  const error = new Error('the source failed')
+  expect(await rejection(finished(client.writable({ producer }).destroy(error)))).toBe(error)
+})
