@@ -99,6 +99,34 @@ it.each(['open', 'paused'])('appends do not get the reserve that a checkpoint re
   await wal.close()
 })
 
+it('a retry does not get the reserve that a running checkpoint has released', async () => {
+  const { fs, wal } = await setUp({ sync: 'never', reserveBytes: 256 << 10 })
+  fs.capacityBytes = fs.usedBytes
+  wal.submit('x'.repeat(30_000))
+  await until(() => wal.status === 'paused')
+  fs.slow = ({ path }) => (path.includes('sink') ? turns(20) : undefined)
+  const stored = wal.consumer('sink').seek(2)
+  await until(() => fs.capacityBytes - fs.usedBytes > 30_000)
+  await Promise.all([walError(wal.resume(), 'WAL_NO_SPACE'), stored])
+  await wal.close()
+})
+
+it('appends do not get the reserve that a failed checkpoint has released', async () => {
+  const { fs, wal } = await setUp({ sync: 'never', reserveBytes: 256 << 10 })
+  fs.capacityBytes = fs.usedBytes
+  wal.submit('x'.repeat(30_000))
+  await until(() => wal.status === 'paused')
+  fs.failNth(1, {
+    error: 'ENOSPC',
+    sticky: true,
+    filter: ({ kind, path }) => kind === 'write' && path.includes('sink'),
+  })
+  await walError(wal.consumer('sink').seek(2), 'WAL_NO_SPACE')
+  fs.clearFaults()
+  await walError(wal.resume(), 'WAL_NO_SPACE')
+  await wal.close()
+})
+
 it('reserveBytes: 0 deletes existing reserve files', async () => {
   const fs = new SimulatedFileSystem()
   const reserved = async () => (await fs.list('/log')).filter(name => name.startsWith('reserve')).length
