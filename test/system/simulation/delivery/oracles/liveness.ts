@@ -8,6 +8,8 @@ import type { Service } from '../service.js'
 import { DEFAULT_CHUNK_MAX_BYTES } from './retries.js'
 
 const CALL_TIMEOUT_MS = 200 * SECOND
+/** A run that resumes can open a compressed segment twice, and reads its headers each time. */
+const OPERATIONS_PER_SEGMENT = 9
 export const MAX_KEYS = 1024
 
 export function watchLiveness(service: Service): void {
@@ -117,10 +119,16 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
   const retrying = new WeakSet<Work>()
   let retrySlotsFullAt = 0
   let calledAt = -Infinity
-  /** A run begins by looking for its unfinished keys, with one read for each. */
   let resumeMs = readMs
 
-  consumer.on('run', () => (resumeMs = readMs + 1.5 * (service.plan.diskLatencyMs ?? 0) * ledger.heads().length))
+  // A run begins by looking for its unfinished keys, with one read for each, and one scan of the segments from there on.
+  consumer.on('run', () => {
+    const heads = ledger.heads()
+    const oldest = Math.min(...heads.map(({ index }) => index ?? Infinity))
+    const segments = service.wal.segments().filter(({ lastIndex }) => lastIndex >= oldest)
+    const operations = 1.5 * heads.length + OPERATIONS_PER_SEGMENT * segments.length
+    resumeMs = readMs + (service.plan.diskLatencyMs ?? 0) * operations
+  })
   // The checkpoint in a backup lists the keys that were retrying then, even if they have succeeded since.
   service.on('open', () => {
     if (service.directory !== directory) for (const lane of hasEverFailed) failing.add(lane)
