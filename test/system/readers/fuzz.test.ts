@@ -24,7 +24,7 @@ function vary(random: Random, { way, request }: ReadPlan, directory: string, isS
   const from = random.pick(request.from, 'end')
   const plain = { way, request, isCallDeferred: isShared && !request.live }
   const consumer = {
-    way: { consumerIn: directory },
+    way: { consumer: 'reader', directory },
     request: { ...ofConsumer, from },
     isCallDeferred: from === 'start',
   }

@@ -12,7 +12,7 @@
 import { internalsOf } from '../../../src/core/internals.js'
 import type { ReadableWal, WalError, WalFollower } from '../../../src/index.js'
 import type { Random } from '../simulation/random.js'
-import { consumerIn, type Delivered, type Request, viewIn, WAY_NAMES, WAYS, type WayName } from './ways.js'
+import { type Delivered, newConsumer, type Request, viewIn, WAY_NAMES, WAYS, type WayName } from './ways.js'
 
 export interface Appended {
   /** Grows with each entry that the test creates. Unlike an index, it is never used again. */
@@ -40,7 +40,7 @@ export interface History<T> {
 }
 
 export interface ReadPlan {
-  way: WayName | { consumerIn: string } | { viewIn: string }
+  way: WayName | { consumer: string; directory: string | undefined } | { viewIn: string }
   request: Request
   /** A later moment counts as the call, and the test cannot observe it. */
   isCallDeferred?: boolean
@@ -80,7 +80,7 @@ export function planRead(
 
 function wayOf(way: ReadPlan['way']) {
   if (typeof way === 'string') return WAYS[way]
-  return 'viewIn' in way ? viewIn(way.viewIn) : consumerIn(way.consumerIn)
+  return 'viewIn' in way ? viewIn(way.viewIn) : newConsumer(way.consumer, way.directory)
 }
 
 const firstIndexesByLog = new WeakMap<object, number[]>()
