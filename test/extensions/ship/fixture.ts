@@ -1,7 +1,7 @@
 import { setImmediate } from 'node:timers/promises'
 import { expect, onTestFinished } from 'vitest'
+import { shipperName } from '../../../src/core/hold-kind.js'
 import { internalsOf, type StoredHold } from '../../../src/core/internals.js'
-import { shipperName } from '../../../src/core/shipper-name.js'
 import type { Entry } from '../../../src/core/types/entries.js'
 import type { Wal, WalFollower } from '../../../src/core/types/log.js'
 import {
