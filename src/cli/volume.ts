@@ -5,10 +5,8 @@ import { DEFAULT_RESERVE_BYTES } from '../core/options.js'
 import { isMissing } from '../file-system/errno.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { classifyNames, RESERVE_NAMES } from '../segments/model/name.js'
-import { listSnapshots, listViews } from '../segments/snapshots/snapshot-folder.js'
+import { KEPT_SNAPSHOTS, listSnapshots, listViews } from '../segments/snapshots/snapshot-folder.js'
 
-/** A view keeps two snapshots, and deletes the older one only after it has written a third. */
-const KEPT_SNAPSHOTS = 2
 const STAT_BLOCK_BYTES = 512
 
 /** Bytes that are not on the disk yet, by what they are for. */
@@ -35,6 +33,7 @@ async function snapshotGrowth(directory: string): Promise<number> {
   for (const view of await listViews(nodeFileSystem, directory)) {
     const snapshots = await listSnapshots(nodeFileSystem, directory, view)
     const sizes = await sizesOf(snapshots.map(({ path }) => path))
+    // A view deletes its oldest snapshot only after it has written the next one.
     const peakCount = Math.max(KEPT_SNAPSHOTS, sizes.length) + 1
     growth += peakCount * Math.max(0, ...sizes) - sum(sizes)
   }
