@@ -14,8 +14,20 @@ import type { Actions, ConsumerPlan, Plan, Step } from './scenario.js'
  * - `disk`: a full or damaged disk.
  * - `readers`: tails and replays, and bursts that are larger than what retention keeps.
  * - `crowd`: more failing keys than a run keeps track of.
+ * - `flood`: appends that arrive faster than a slow disk commits, so that some are always pending while retention is due.
+ * - `history`: a late restart during an outage, behind many delivered segments on a slow disk.
  */
-type Theme = 'none' | 'overflow' | 'traits' | 'failures' | 'erasure' | 'disk' | 'readers' | 'crowd'
+type Theme =
+  | 'none'
+  | 'overflow'
+  | 'traits'
+  | 'failures'
+  | 'erasure'
+  | 'disk'
+  | 'readers'
+  | 'crowd'
+  | 'flood'
+  | 'history'
 type Operation = Exclude<keyof Actions, 'write' | 'read' | 'sinkFault'>
 
 const POLICIES = ['default', 'default', 'dead-letter', 'skip', 'stop'] as const
@@ -26,6 +38,7 @@ const REPORT_FAULTS: SinkFault[] = [
   { kind: 'hang' },
   { kind: 'store-then-fail', probability: 0.3 },
 ]
+const SLOW_DISK_MS = 20
 const KIB = 1024
 const DAY = 24 * 60 * MINUTE
 
@@ -46,6 +59,7 @@ class Generator {
     // A crowd costs as much as ten other runs.
     this.#theme =
       random.maybe(0.005, 'crowd') ??
+      random.maybe(0.06, 'flood', 'history', 'history') ??
       random.pick('none', 'overflow', 'overflow', 'traits', 'failures', 'failures', 'erasure', 'disk', 'readers')
     this.#density = random.pick(0.2, 0.35, 0.5)
     this.#healsAt = (this.#forTheme({ traits: 8, crowd: 3 }) ?? random.pick(3, 5, 10)) * MINUTE
@@ -62,6 +76,7 @@ class Generator {
     const needsBatches = consumers.some(({ options }) => options.wholeBatches)
     const anyConsumer = () => random.pick(...consumers).name
     const steps = [...this.#writes(needsBatches), ...this.#sinkFaults(anyConsumer)]
+    if (this.#theme === 'history') steps.push({ at: this.#healsAt - random.pick(30, 35, 40) * SECOND, do: 'restart' })
     for (const name of this.#operations()) {
       // Races need two steps at almost the same time.
       const at = random.chance(0.4) ? random.pick(...steps).at + random.pick(1, 30, 2000) : this.#anyTime()
@@ -70,16 +85,18 @@ class Generator {
     steps.push(...this.#reads(steps))
     steps.sort((a, b) => a.at - b.at)
 
-    return { healsAt: this.#healsAt, diskLatencyMs: random.maybe(0.4, 2, 20), wal, consumers, steps }
+    const diskLatencyMs =
+      this.#forTheme({ flood: SLOW_DISK_MS, history: SLOW_DISK_MS }) ?? random.maybe(0.4, 2, SLOW_DISK_MS)
+    return { healsAt: this.#healsAt, diskLatencyMs, wal, consumers, steps }
   }
 
   #consumer(position: number): ConsumerPlan {
     const random = this.#random
     const isCrowd = this.#theme === 'crowd'
-    const isSequential = !isCrowd && random.chance(0.45)
+    const isSequential = !isCrowd && this.#theme !== 'history' && random.chance(0.45)
     const isOnFollower = random.maybe(position === 0 ? 0.02 : 0.4, true)
     const persistent = ['retry', 'by-status', 'http', 'webhooks'] as const
-    const isPersistent = this.#theme === 'traits' || isCrowd
+    const isPersistent = this.#theme === 'traits' || this.#theme === 'history' || isCrowd
     const policy = random.pick(...persistent, ...(isPersistent ? [] : POLICIES))
     const deadLetter = random.maybe(policy === 'dead-letter' ? 1 : isCrowd ? 0 : 0.6, ...DEAD_LETTERS)
     const retry = {
@@ -120,6 +137,10 @@ class Generator {
 
   #wal(consumers: ConsumerPlan[]): Plan['wal'] {
     const random = this.#random
+    if (this.#theme === 'flood')
+      return { retention: { maxSegments: 2, holdForConsumers: random.maybe(0.7, false) }, segmentMaxBytes: 16 * KIB }
+    if (this.#theme === 'history') return { segmentMaxBytes: 16 * KIB, compression: random.maybe(0.7, 'gzip') }
+
     const isOverflow = this.#theme === 'overflow'
     const hasFollower = consumers.some(consumer => consumer.isOnFollower)
     const hasReaders = this.#theme === 'readers'
@@ -153,6 +174,24 @@ class Generator {
     const keys = this.#keys
     if (this.#theme === 'crowd')
       return [{ at: 0, do: 'write', via: 'batch', count: 330, everyMs: 100, bytes: 20, keys, seed: random.below(1e6) }]
+    // It lasts 40 s, which is longer than the oracle waits for a deletion.
+    if (this.#theme === 'flood')
+      return [
+        {
+          at: 0,
+          do: 'write',
+          via: 'append',
+          count: 2000,
+          everyMs: SLOW_DISK_MS,
+          bytes: 20,
+          keys,
+          seed: random.below(1e6),
+        },
+      ]
+    if (this.#theme === 'history') {
+      const everyMs = this.#healsAt / 150
+      return [{ at: 0, do: 'write', via: 'append', count: 150, everyMs, bytes: 16_000, keys, seed: random.below(1e6) }]
+    }
 
     const methods = [
       'append' as const,
@@ -187,7 +226,7 @@ class Generator {
   /** Readers begin just before or after another step. */
   #reads(steps: Step[]): Step[] {
     const random = this.#random
-    const probability = this.#forTheme({ readers: 1, crowd: 0 }) ?? random.pick(0, this.#density)
+    const probability = this.#forTheme({ readers: 1, crowd: 0, flood: 0, history: 0 }) ?? random.pick(0, this.#density)
     return random.some(probability, ...steps).map(step => ({
       at: Math.max(0, step.at + random.pick(-500, 0, 1, 30)),
       do: 'read',
@@ -203,6 +242,7 @@ class Generator {
     }
 
     if (this.#theme === 'crowd') return [step(this.#fault('down', 0.3), 0, this.#healsAt)]
+    if (this.#theme === 'history') return [step(this.#fault('down', 0.2), this.#healsAt - 50 * SECOND, 50 * SECOND)]
     if (this.#theme === 'traits') {
       const traits = [random.pick('rate', 'size', 'age', 'slow'), ...random.some(this.#density, 'rate', 'size')]
       const outage = step(this.#fault(random.pick('down', 'hang'), 0.2), 20 * SECOND, random.pick(1, 4) * MINUTE)
@@ -273,7 +313,8 @@ class Generator {
       ],
       crowd: ['restart'],
     })
-    const probability = this.#density * (this.#forTheme({ traits: 0.1, failures: 0.1, crowd: 0.2 }) ?? 0.5)
+    const probability =
+      this.#density * (this.#forTheme({ traits: 0.1, failures: 0.1, crowd: 0.2, flood: 0.2, history: 0.1 }) ?? 0.5)
     return [...this.#random.some(0.7, ...(themed ?? [])), ...this.#random.some(probability, ...any)]
   }
 
