@@ -18,6 +18,7 @@ const copier = wal.consumer('alerts', { filter: ({ data }) => data.level === 'er
 const copying = copier.run(entries => alerts.appendBatch(entries.map(({ data }) => data)), { onError: 'retry' })
 copying.catch(error => console.error('copier stopped:', error))
 
+// Each request has one entry as JSON, and needs a 2xx. A 400, 413 or 422 stops the run, and other failures are retried.
 const forwarding = forwardToHttp(alerts.consumer('pager'), {
   url: process.env['PAGER_URL'] ?? 'http://127.0.0.1:8080/',
 })

@@ -4,17 +4,39 @@ import { once } from 'node:events'
 import { readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { openWal, text } from 'walrus-wal'
+import { json, openWal } from 'walrus-wal'
 import { startSink } from '../extensions/http/sink.js'
 import { freePort } from '../extensions/jetstream/server.js'
 import { requireTools } from '../helpers/machine.js'
 import { numbersOf, startProgram } from '../helpers/program.js'
+import { readProjectFile } from '../helpers/project-files.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { range } from '../system/contract/fixture.js'
 import { startOpenSearch } from './opensearch.js'
 import { sample, writeProgram } from './programs.js'
 
 const until = (condition: () => unknown) => vi.waitUntil(condition, { timeout: 60_000 })
+
+const GUIDE = 'guides/store-and-forward.md'
+
+/** The guide's program, changed as its diff says. */
+function forwarderWithBatch(): string {
+  const [, before, after] = /```diff\n-(.*forwardToHttp.*)\n\+(.*)\n/.exec(readProjectFile(`docs/${GUIDE}`))!
+  const program = sample(GUIDE, 'async function forward')
+  expect(program).toContain(before)
+  return program.replace(before!, after!)
+}
+
+it("sends each line of a backlog as one JSON request with the guide's first program", async () => {
+  const sink = await startSink(() => (sink.requests.length < 3 ? 503 : 204))
+  const lines = range(1, 50).map(n => JSON.stringify({ n }))
+  const cwd = writeProgram(`${sample(GUIDE, 'async function forward')}
+    await forward([${JSON.stringify(lines.join('\n'))}], '${sink.url}')`)
+  const program = startProgram(cwd, 'main.mjs')
+  expect(await program.ended, program.stderr).toBe(0)
+  expect([...new Set(sink.requests.map(({ body }) => String(body)))]).toEqual(lines)
+  expect(new Set(sink.requests.map(({ headers }) => headers['content-type']))).toEqual(new Set(['application/json']))
+})
 
 /**
  * nginx with a rate limit and a body limit. While the file `signed-out` exists, it redirects to a page that answers 200.
@@ -50,9 +72,9 @@ it('delivers everything through nginx with limits, an outage, a sign-in redirect
   requireTools('nginx')
   // About 6 MiB, which is more than the buffer holds.
   const [COUNT, INVALID, OVERSIZED] = [6000, 2500, 4100]
-  const cwd = writeProgram(`${sample('guides/store-and-forward.md', 'async function forward')}
+  const cwd = writeProgram(`${forwarderWithBatch()}
     // The source continues after the last stored reading.
-    const previous = await openWal('buffer', { encoding: text() })
+    const previous = await openWal('buffer', { encoding: json() })
     const first = previous.lastIndex + 1
     await previous.close()
     await forward(async function* () {
@@ -100,8 +122,8 @@ it('delivers everything through nginx with limits, an outage, a sign-in redirect
   expect(numbersOf(sink.stored)).toEqual(range(1, COUNT).filter(n => n !== INVALID && n !== OVERSIZED))
   expect(statuses()).toEqual(expect.arrayContaining(['400', '413', '429']))
   expect(readFileSync(join(cwd, 'invalid-lines'), 'utf8')).toContain('cut \ufffd\n')
-  await using rejected = await openWal(join(cwd, 'rejected'), { encoding: text() })
-  expect(numbersOf((await rejected.replay().toArray()).map(({ data }) => data))).toEqual([INVALID, OVERSIZED])
+  await using rejected = await openWal(join(cwd, 'rejected'), { encoding: json<{ n: number }>() })
+  expect((await rejected.replay().toArray()).map(({ data }) => data.n)).toEqual([INVALID, OVERSIZED])
 })
 
 it('ends a process with ref: false while a request waits for its answer', async () => {
