@@ -19,6 +19,8 @@ const MAX_RETRY_DELAY_MS = 5000
 /** A pause that lasts this long after its warning needs the attention of an operator. */
 const FIRST_ERROR_MS = 30_000
 const ERROR_INTERVAL_MS = 300_000
+/** A busy log pauses many times a second, so a refusal also counts for the pauses that begin this soon after it. */
+const REFUSAL_MS = 10_000
 const NO_SPACE = { paused: 'no space left, writes paused', resumed: 'disk space available, writes resumed' }
 const MAX_BYTES = {
   paused: 'retention.maxBytes reached, writes paused',
@@ -36,6 +38,9 @@ export class DiskFullStall {
   #nextErrorAt: number | undefined
   #cancelTimer: (() => void) | undefined
   #autoRetry = true
+  /** Monotonic times. */
+  #pausedAt = 0
+  #refusedAt = -Infinity
   /** The log lines for the limit that the last attempt has met. */
   #messages = NO_SPACE
 
@@ -52,6 +57,15 @@ export class DiskFullStall {
     return this.error === undefined || this.#retry !== undefined
   }
 
+  /** Whether an append was refused during the current pause, or shortly before it. */
+  get hasRefused(): boolean {
+    return this.#refusedAt > this.#pausedAt - REFUSAL_MS
+  }
+
+  recordRefusal(): void {
+    this.#refusedAt = this.#config.clock.monotonic()
+  }
+
   /** `isBackpressure` only lowers the level of the log line. It can differ from one attempt to the next. */
   pause(error: WalError, isBackpressure: boolean): void {
     const { name: directory, publisher, logger, clock } = this.#config
@@ -62,6 +76,7 @@ export class DiskFullStall {
     publisher.publishEvent('pause', { error, attempt })
     const fields = { directory, error, attempt, ...(error.heldBy && { heldBy: error.heldBy }) }
     const now = clock.monotonic()
+    if (attempt === 0) this.#pausedAt = now
     if (isBackpressure) {
       logger.debug(fields, this.#messages.paused)
     } else if (this.#nextErrorAt === undefined) {
