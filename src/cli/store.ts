@@ -28,6 +28,10 @@ export function openStore(location: string, options: StoreOptions): ArchiveStore
   const [, bucket, prefix] = /^s3:\/\/([^/]+)(?:\/(.*?))?\/?$/.exec(location) ?? []
   const { endpoint, region, virtualHost } = options
   if (bucket !== undefined) return s3({ bucket, prefix, endpoint, region, virtualHost })
+  if (/^(nats|tls):\/\//i.test(location))
+    throw new UsageError(
+      'A log in JetStream has no archive. The command works on the archive of a backup, which "walrus-wal backup" makes',
+    )
   if (location.includes('://'))
     throw new UsageError('The archive must be s3://bucket/prefix or a directory, not another kind of URL')
   rejectFlags(options, S3_FLAGS, 'requires an s3:// archive')
