@@ -10,6 +10,8 @@ export interface Subjects {
   tip: string
   /** Not stored: liveness checks and takeover requests for the writer. */
   writer: string
+  /** Not stored: requests for the writer's health(). */
+  health: string
 }
 
 /**
@@ -19,7 +21,13 @@ export interface Subjects {
 export function createSubjects(logName: string, scope: string | undefined): Subjects {
   const suffix = scope ? `@${scope.replace(/[\s.*>@]/g, '_')}` : ''
   const subject = (kind: string) => `wal.${logName}.${kind}${suffix}`
-  return { entries: subject('log'), control: subject('ctl'), tip: subject('tip'), writer: subject('writer') }
+  return {
+    entries: subject('log'),
+    control: subject('ctl'),
+    tip: subject('tip'),
+    writer: subject('writer'),
+    health: subject('health'),
+  }
 }
 
 export function existingSubjects(logName: string, config: StreamConfig): Subjects {
