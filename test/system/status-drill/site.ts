@@ -148,6 +148,6 @@ export class Site implements AsyncDisposable {
   filesWithQuote(): string[] {
     const files = readdirSync(this.log, { recursive: true, withFileTypes: true }).filter(entry => entry.isFile())
     const paths = files.map(file => join(file.parentPath, file.name))
-    return paths.filter(path => spawnSync('grep', ['-q', QUOTE, path]).status === 0)
+    return paths.filter(path => readFileSync(path).includes(QUOTE))
   }
 }
