@@ -45,8 +45,8 @@ export class LogStream {
   readonly subjects: Subjects
   readonly name: string
   readonly strays: StrayMessages
-  /** As of the last info(). */
-  isReplicated: boolean
+  /** As of the last info(). An operator can change it at any time, for example to scale the replicas. */
+  config: StreamConfig
   /** The subject of the last write, until the server responds to it. */
   unansweredSubject: string | undefined
 
@@ -55,12 +55,16 @@ export class LogStream {
     this.subjects = existingSubjects(session.logName, config)
     this.name = config.name
     this.strays = new StrayMessages(this, logger)
-    this.isReplicated = config.num_replicas > 1
+    this.config = config
+  }
+
+  get isReplicated(): boolean {
+    return this.config.num_replicas > 1
   }
 
   async info(): Promise<StreamInfo> {
     const info = await this.session.streamInfo(this.name)
-    this.isReplicated = info.config.num_replicas > 1
+    this.config = info.config
     return info
   }
 
