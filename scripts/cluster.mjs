@@ -25,8 +25,8 @@ function fail(message) {
 
 const isOlder = (version, minimum) => version.localeCompare(minimum, 'en', { numeric: true }) < 0
 const natsVersion = spawnSync('nats-server', ['--version'], { encoding: 'utf8', timeout: 30_000 }).stdout
-if (isOlder(natsVersion?.match(/\d+\.\d+/)?.[0] ?? '0', '2.12'))
-  fail(`This needs nats-server 2.12 or later on the PATH. Install it in one of these ways:
+if (isOlder(natsVersion?.match(/\d+\.\d+\.\d+/)?.[0] ?? '0', '2.15.3'))
+  fail(`This needs nats-server 2.15.3 or later on the PATH. Install it in one of these ways:
   brew install nats-server
   go install github.com/nats-io/nats-server/v2@latest
   download it from https://github.com/nats-io/nats-server/releases`)

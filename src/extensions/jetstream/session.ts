@@ -7,6 +7,8 @@ import {
   type Subscription,
 } from '@nats-io/nats-core'
 import { logClosed, WalError } from '../../core/errors.js'
+import { resolveLogger } from '../../core/logger.js'
+import type { Logger } from '../../core/types/opening.js'
 import { checkArgument, integerOf, invalidOption, oneOf, rules } from '../../core/validate.js'
 import { abortable, onAbort } from '../../util/abort.js'
 import { backoffDelay } from '../../util/backoff.js'
@@ -76,6 +78,11 @@ const NOT_FOUND_DELAY_MS = 150
 const MAX_SILENCE_NS = 3e9
 const FORMER_LEADER_MS = 20_000
 
+/** The version that scripts/install-test-tools.sh installs. Under network faults, 2.12.0 stopped answering. */
+const TESTED_SERVER_VERSION = '2.15.3'
+/** The first version on which a log can work at all. */
+const ATOMIC_BATCH_VERSION = '2.12.0'
+
 export interface RetryLimit {
   /** Monotonic time. */
   deadline: number
@@ -116,23 +123,26 @@ export class Session {
   readonly apiPrefix: string
   readonly timeoutMs: number
   readonly requestTimeoutMs: number
+  readonly #logger: Logger
+  #hasWarnedOfVersion = false
   /** Rejects the pending results of interruptible(). */
   readonly #interruptible = new Set<(error: Error) => void>()
   readonly #closed = new AbortController()
   /** Aborted by close(). */
   readonly signal: AbortSignal = this.#closed.signal
 
-  static async create(call: string, connection: NatsConnection, name: string, options: JetStreamOptions) {
+  static async create(call: string, connection: NatsConnection, name: string, options: JetStreamOptions & { logger?: Logger | undefined }) {
     checkSessionArguments(call, connection, name, options)
     const { domain, timeoutMs = 60_000, requestTimeoutMs = 2000 } = options
     const apiPrefix = options.apiPrefix ?? (domain === undefined ? '$JS.API' : `$JS.${domain}.API`)
     const timeout = Math.min(timeoutMs, requestTimeoutMs)
     const apiConnection = apiPrefix === '$JS.API' ? connection : withDomainDenials(connection)
     const manager = await jetstreamManager(apiConnection, { apiPrefix, timeout, checkAPI: false })
-    return new Session(connection, manager, name, timeoutMs)
+    return new Session(connection, manager, name, timeoutMs, resolveLogger(options.logger))
   }
 
-  private constructor(connection: NatsConnection, manager: JetStreamManager, logName: string, timeoutMs: number) {
+  private constructor(connection: NatsConnection, manager: JetStreamManager, logName: string, timeoutMs: number, logger: Logger) {
+    this.#logger = logger
     this.connection = connection
     this.manager = manager
     this.logName = logName
@@ -217,10 +227,17 @@ export class Session {
     if (this.connection.info === undefined) await this.#roundTrip()
     const { info } = this.connection
     if (info === undefined) throw new Error('Not connected to a NATS server')
-    const [major = 0, minor = 0] = info.version.split('.').map(Number)
-    // Atomic batch publishing was added in 2.12.
-    if (major > 2 || (major === 2 && minor >= 12)) return info
-    throw new WalError('WAL_UNSUPPORTED_VERSION', `nats-server ${info.version} is too old. Upgrade to 2.12 or later.`)
+    this.#checkVersion(info.version)
+    return info
+  }
+
+  #checkVersion(version: string): void {
+    const advice = `Upgrade every server to ${TESTED_SERVER_VERSION} or later`
+    if (isOlder(version, ATOMIC_BATCH_VERSION))
+      throw new WalError('WAL_UNSUPPORTED_VERSION', `nats-server ${version} is too old. ${advice}.`)
+    if (this.#hasWarnedOfVersion || !isOlder(version, TESTED_SERVER_VERSION)) return
+    this.#hasWarnedOfVersion = true
+    this.#logger.warn({ log: this.name, version, error: advice }, 'nats-server is older than the supported version')
   }
 
   /**
@@ -333,6 +350,12 @@ export class Session {
   close(): void {
     this.#closed.abort(logClosed(this.name))
   }
+}
+
+/** Ignores a suffix such as `-RC.1`. */
+function isOlder(version: string, minimum: string): boolean {
+  const rank = (text: string) => text.split('.', 3).reduce((sum, part) => 1000 * sum + Number.parseInt(part, 10), 0)
+  return rank(version) < rank(minimum)
 }
 
 function leaderAgeMs({ ts, cluster, created }: StreamInfo): number {

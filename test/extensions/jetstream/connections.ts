@@ -22,6 +22,11 @@ export function intercept(
   return override(connection, { request: (...args) => handler(args[0], () => connection.request(...args), args[1]) })
 }
 
+/** A connection whose server claims to have another version. */
+export function withServerVersion(connection: NatsConnection, version: string): NatsConnection {
+  return override(connection, { info: { ...connection.info!, version } })
+}
+
 /** Drops all direct gets, like a frozen replica, and counts them. */
 export function withoutDirectGets(connection: NatsConnection) {
   const dropped = { count: 0 }
