@@ -177,6 +177,7 @@ export class LogStream {
       throw error
     })
     this.unansweredSubject = undefined
+    this.session.leaderContact.onAnswer()
     if (seq !== lastSeq + messages.length) throw new Error(`Unexpected acknowledgment for sequence ${seq}`)
   }
 

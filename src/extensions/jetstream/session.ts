@@ -25,6 +25,7 @@ import {
   serverCode,
   toWalError,
 } from './errors.js'
+import { LeaderContact } from './leader-contact.js'
 
 /** Options shared by `openJetStreamWal()` and `followJetStreamWal()`. */
 export interface JetStreamOptions {
@@ -97,6 +98,7 @@ interface ConnectionListener {
 
 /** A promise handler or status iterator per log could not be removed and would leak closed logs. */
 const connectionListeners = new WeakMap<NatsConnection, Set<ConnectionListener>>()
+const leaderContacts = new WeakMap<NatsConnection, LeaderContact>()
 
 export function checkSessionArguments(
   call: string,
@@ -123,6 +125,8 @@ export class Session {
   readonly apiPrefix: string
   readonly timeoutMs: number
   readonly requestTimeoutMs: number
+  /** Shared by all logs on the connection. */
+  readonly leaderContact: LeaderContact
   readonly #logger: Logger
   #hasWarnedOfVersion = false
   /** Rejects the pending results of interruptible(). */
@@ -131,7 +135,12 @@ export class Session {
   /** Aborted by close(). */
   readonly signal: AbortSignal = this.#closed.signal
 
-  static async create(call: string, connection: NatsConnection, name: string, options: JetStreamOptions & { logger?: Logger | undefined }) {
+  static async create(
+    call: string,
+    connection: NatsConnection,
+    name: string,
+    options: JetStreamOptions & { logger?: Logger | undefined },
+  ) {
     checkSessionArguments(call, connection, name, options)
     const { domain, timeoutMs = 60_000, requestTimeoutMs = 2000 } = options
     const apiPrefix = options.apiPrefix ?? (domain === undefined ? '$JS.API' : `$JS.${domain}.API`)
@@ -141,7 +150,13 @@ export class Session {
     return new Session(connection, manager, name, timeoutMs, resolveLogger(options.logger))
   }
 
-  private constructor(connection: NatsConnection, manager: JetStreamManager, logName: string, timeoutMs: number, logger: Logger) {
+  private constructor(
+    connection: NatsConnection,
+    manager: JetStreamManager,
+    logName: string,
+    timeoutMs: number,
+    logger: Logger,
+  ) {
     this.#logger = logger
     this.connection = connection
     this.manager = manager
@@ -150,7 +165,12 @@ export class Session {
     this.timeoutMs = timeoutMs
     this.apiPrefix = manager.getOptions().apiPrefix!
     this.requestTimeoutMs = manager.getOptions().timeout!
-    this.onReconnect(() => this.#interrupt('The NATS client has reconnected'))
+    this.leaderContact = leaderContacts.get(connection) ?? new LeaderContact(connection)
+    leaderContacts.set(connection, this.leaderContact)
+    this.onReconnect(() => {
+      this.leaderContact.onReconnect()
+      this.#interrupt('The NATS client has reconnected')
+    })
   }
 
   /** Rejects early after a reconnect or an election. NATS drops the requests that are open then, without an error. */
@@ -245,6 +265,21 @@ export class Session {
    * if the leader has not heard from a majority recently, because they may have elected another.
    */
   async streamInfo(stream: string, subjectFilter?: string): Promise<StreamInfo> {
+    const sentAt = monotonic()
+    const server = this.connection.info?.server_name
+    try {
+      const info = await this.#leaderInfo(stream, subjectFilter)
+      this.leaderContact.onAnswer()
+      return info
+    } catch (error) {
+      const isOutage = isRetryable(error) && !(error instanceof InterruptedError) && !this.signal.aborted
+      if (isOutage && this.leaderContact.onFailure(sentAt, monotonic()))
+        this.#logger.warn({ log: this.name, server, error }, 'no leader answers through this NATS server, reconnecting')
+      throw error
+    }
+  }
+
+  async #leaderInfo(stream: string, subjectFilter: string | undefined): Promise<StreamInfo> {
     const request = subjectFilter === undefined ? undefined : { subjects_filter: subjectFilter }
     const info = await this.interruptible(this.manager.streams.info(stream, request))
     const replicas = info.config.num_replicas

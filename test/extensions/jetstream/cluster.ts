@@ -2,9 +2,11 @@ import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import type { StreamInfo } from '@nats-io/jetstream'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
 import { fromRoot } from '../../helpers/project.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
+import { eventually } from './helpers.js'
 import { Networks } from './networks.js'
 import { freePort, killProcess, serverCommand } from './server.js'
 
@@ -70,6 +72,21 @@ export class NatsCluster {
     })
     this.#connections.push(connection)
     return connection
+  }
+
+  /** Resolves once `name` leads the stream, and every replica is current. */
+  async moveLeader(connection: NatsConnection, stream: string, name: string): Promise<void> {
+    const request = (call: string, body = {}) =>
+      connection.request(`$JS.API.STREAM.${call}.${stream}`, JSON.stringify(body)).then(
+        response => response.json<Partial<StreamInfo>>(),
+        () => undefined,
+      )
+    await eventually(async () => {
+      const { leader, replicas = [] } = (await request('INFO'))?.cluster ?? {}
+      if (!leader || !replicas.every(({ current }) => current)) return false
+      if (leader !== name) await request('LEADER.STEPDOWN', { placement: { preferred: name } })
+      return leader === name
+    })
   }
 
   signal(name: string, signal: NodeJS.Signals): void {

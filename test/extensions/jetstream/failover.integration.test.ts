@@ -141,6 +141,36 @@ for (let n = 0; ; n++) {
   await new Promise(resolve => setTimeout(resolve, 50))
 }`
 
+it.for(IS_SOAK ? ['n1', 'n2'] : ['n1'])(
+  "continues with the guide's settings if both hosts are on n1, which loses its peers while %s leads",
+  { timeout: 180_000 },
+  async leader => {
+    assertBuildIsFresh()
+    const { cluster } = await startCluster(true)
+    const connection = await cluster.connect('n2')
+    await (await openJetStreamWal(connection, 'sales', { encoding: json(), durability: 'disk' })).close()
+    await cluster.moveLeader(connection, 'WAL_sales', leader)
+    const code = guideOpening().replace(/const servers = .*/, "const servers = '127.0.0.1:4222'") + APPEND_LOOP
+    const hosts = range(1, 2).map(() => new Program(cluster.rewriteAddresses(code)))
+    const acknowledged = () => hosts.flatMap(({ lines }) => lines)
+    await eventually(() => acknowledged().length > 20)
+
+    const cutAt = performance.now()
+    cluster.networks!.set('n1', 'servers', 'down')
+    // One acknowledgment may be on its way, and this process may not have read the latest lines yet.
+    await sleep(3000)
+    const before = acknowledged().length
+    await eventually(() => acknowledged().length > before + 5)
+    console.log(`With leader ${leader}, writes continued after ${Math.round(performance.now() - cutAt)} ms`)
+
+    await Promise.all(hosts.map(host => host.kill()))
+    const log = await followJetStreamWal(connection, 'sales', { encoding: json() })
+    const stored = (await log.replay().toArray()).map(({ index, data }) => `${index} ${data}`)
+    await log.close()
+    expect(stored).toEqual(expect.arrayContaining(acknowledged()))
+  },
+)
+
 // Unlike a killed process, a lost machine sends no FIN or RST. Its links only drop packets.
 if (IS_SOAK)
   it.each(['the writer', 'its server', 'both'])("continues with the guide's settings after losing %s", async lost => {
