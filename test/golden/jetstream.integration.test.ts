@@ -1,0 +1,133 @@
+import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { jetstreamManager, type StreamConfig } from '@nats-io/jetstream'
+import type { NatsConnection } from '@nats-io/transport-node'
+import { firstValueFrom } from 'rxjs'
+import { beforeAll, expect, it } from 'vitest'
+import { openJetStreamWal } from '../../src/extensions/jetstream/index.js'
+import type { WalBase } from '../../src/core/types/log.js'
+import { json, text } from '../../src/index.js'
+import { scanLog } from '../../src/rxjs.js'
+import { openFollower, openWriter, startServer } from '../extensions/jetstream/helpers.js'
+import { NatsServer } from '../extensions/jetstream/server.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
+import { fromRoot } from '../helpers/project.js'
+
+/**
+ * The settings and messages of a log's JetStream stream and both buckets, as release 0.1 stores them. write() shows
+ * what they contain. Never regenerate them: for another layout, add a folder with WALRUS_GOLDEN=write.
+ */
+const FOLDER = fromRoot('test', 'golden', 'format-0.1-jetstream')
+const STREAMS = ['WAL_golden', 'KV_WALC_golden', 'KV_WALS_golden']
+/** Splits a batch and a snapshot of a few kilobytes into several messages. */
+const SERVER = { maxPayload: '4KB' }
+const LARGE = ['x', 'y', 'z'].map(letter => letter.repeat(1500))
+const ENTRY_IDS = ['2-1-247880449e18305e', '8-2-e0e2ec07bebcea6c']
+
+interface GoldenStream {
+  config: StreamConfig
+  /** `data` is base64. The sequences have gaps, where messages were purged or overwritten. */
+  messages: { seq: number; subject: string; data: string }[]
+}
+
+function queryView(wal: WalBase<string>): Promise<string[]> {
+  const view = { initial: (): string[] => [], encoding: json<string[]>(), revision: 1 }
+  return firstValueFrom(
+    scanLog(wal, 'all.v1', { ...view, evolve: (all, data) => [...all, data], onDelete: all => all }),
+  )
+}
+
+async function write(connection: NatsConnection): Promise<void> {
+  const open = () => openJetStreamWal(connection, 'golden', { encoding: text() })
+  const first = await open()
+  await first.append('trimmed', { producer: { id: 'early', sequence: 3 } })
+  await first.append('first', { key: 'kept', headers: { h: '1' } })
+  await first.append('old', { key: 'gone' })
+  await first.close()
+
+  const second = await open()
+  await second.appendBatch(LARGE, { producer: { id: 'source', sequence: 7 } })
+  await second.deleteKey('gone', 'tombstone')
+  await queryView(second)
+  await second.consumer('mail.out').checkpoint(3)
+  await second.truncateBefore(2)
+  await second.append('second', { key: 'kept' })
+  await second.close()
+}
+
+async function save(connection: NatsConnection, stream: string): Promise<void> {
+  const { streams } = await jetstreamManager(connection)
+  const { config, state } = await streams.info(stream)
+  const messages: GoldenStream['messages'] = []
+  for (let seq = state.first_seq; seq <= state.last_seq; seq++) {
+    const message = await streams.getMessage(stream, { seq })
+    if (message !== null)
+      messages.push({ seq, subject: message.subject, data: Buffer.from(message.data).toString('base64') })
+  }
+  writeFileSync(`${FOLDER}/${stream}.json`, `${JSON.stringify({ config, messages }, null, 2)}\n`)
+}
+
+/** Frames name sequences, so each gap is filled with a message that is then deleted. */
+async function load(connection: NatsConnection, stream: string): Promise<void> {
+  const { config, messages }: GoldenStream = JSON.parse(readFileSync(`${FOLDER}/${stream}.json`, 'utf8'))
+  const manager = await jetstreamManager(connection)
+  const client = manager.jetstream()
+  await manager.streams.add({ ...config, deny_delete: false })
+  let lastSeq = 0
+  for (const { seq, subject, data } of messages) {
+    while (++lastSeq < seq) await manager.streams.deleteMessage(stream, (await client.publish(subject)).seq, false)
+    expect(await client.publish(subject, Buffer.from(data, 'base64'))).toMatchObject({ seq })
+  }
+  await manager.streams.update(stream, config)
+}
+
+async function startWithGoldenLog(): Promise<NatsConnection> {
+  const { nc } = await startServer(SERVER)
+  for (const stream of STREAMS) await load(nc, stream)
+  return nc
+}
+
+async function expectContents(log: WalBase<string>): Promise<void> {
+  expect(await log.replay().toArray()).toMatchObject([
+    { index: 2, key: 'kept', version: 1, headers: { h: '1' }, data: 'first' },
+    { index: 3, key: 'gone', version: 1, data: 'old' },
+    ...LARGE.map((data, i) => ({ index: 4 + i, data })),
+    { index: 7, key: 'gone', version: 2, firstVersion: 3, data: 'tombstone' },
+    { index: 8, key: 'kept', version: 2, data: 'second' },
+  ])
+  expect([await log.entryId(2), await log.entryId(8)]).toEqual(ENTRY_IDS)
+  expect([await log.lastSequence('early'), await log.lastSequence('source')]).toEqual([3n, 7n])
+  const checkpoints = Object.fromEntries(log.consumers().map(({ name, checkpointIndex }) => [name, checkpointIndex]))
+  expect(checkpoints).toEqual({ 'mail.out': 3, 'walrus.view.all.v1': 7 })
+  expect((await log.verify()).findings).toEqual([])
+  // Only the snapshot has the first entry.
+  expect(await queryView(log)).toEqual(['trimmed', 'first', 'old', ...LARGE, 'second'])
+}
+
+beforeAll(async () => {
+  if (process.env['WALRUS_GOLDEN'] !== 'write' || existsSync(FOLDER)) return
+  const server = await NatsServer.start(SERVER)
+  const connection = await server.connect()
+  await write(connection)
+  mkdirSync(FOLDER)
+  for (const stream of STREAMS) await save(connection, stream)
+  await server.remove()
+})
+
+it('follows a log that release 0.1 has stored in JetStream', async () => {
+  const { logger, lines } = fakeLogger()
+  await expectContents(await openFollower(await startWithGoldenLog(), 'golden', { logger }))
+  expect(lines.filter(({ message }) => message === 'snapshot skipped')).toEqual([])
+})
+
+it('continues that log, its keys and its consumer', async () => {
+  const wal = await openWriter(await startWithGoldenLog(), 'golden')
+  await expectContents(wal)
+  expect(await wal.append('third', { key: 'kept', expectedVersion: 2 })).toBe(9)
+
+  const delivered: number[] = []
+  const consumer = wal.consumer('mail.out')
+  const running = consumer.run(entries => void delivered.push(...entries.map(({ index }) => index)))
+  await Promise.race([running, consumer.waitForProcessed(9)])
+  await consumer.close()
+  expect(delivered).toEqual([4, 5, 6, 7, 8, 9])
+})
