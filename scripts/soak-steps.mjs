@@ -10,7 +10,7 @@ import { delimiter, resolve } from 'node:path'
 import { parseArgs } from 'node:util'
 
 const OUTPUT = 'build/soak'
-const PROGRAMS = ['crash', 'fuzz', 'kills', 'mutants', 'repair']
+const PROGRAMS = ['crash', 'fuzz', 'kills', 'mutants', 'repair', 'rig']
 const CRASH = 'node --single-threaded-gc build/crash/test/system/crash/main.js'
 const MATRICES = ['loaders', 'streams', 'bundlers', 'runtimes', 'types', 'package-managers']
 /** Together they fail each I/O call of the simulator's service. */
@@ -73,6 +73,10 @@ const STEPS = {
   async controls() {
     const { CONTROLS } = await import(resolve('build/crash/test/system/crash/controls.js'))
     return rotate(CONTROLS).map(({ name }) => `node build/crash/test/system/crash/control.js ${quote(name)}`)
+  },
+  async rig() {
+    const { SCENARIOS } = await import(resolve('build/rig/scenarios.js'))
+    return rotate(Object.keys(SCENARIOS)).map(name => `node build/rig/main.js ${name}`)
   },
   matrix: () => rotate(MATRICES).map(name => `node test/system/matrix/${name}.mjs`),
   tests: () => rotate(soakTestFiles()).map(path => `WALRUS_SOAK=1 npx vitest run ${path}`),

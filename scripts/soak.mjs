@@ -68,9 +68,13 @@ const TESTS = {
     env: inFull,
   },
   failover: {
-    about: 'Killed and partitioned NATS servers',
+    about: "Killed NATS servers, and the guide's program after the loss of a machine",
     commands: [BUILD, `${VITEST} test/extensions/jetstream/failover.integration.test.ts`],
     env: inFull,
+  },
+  rig: {
+    about: 'Partitions, power loss and bad disks on three NATS servers, with two controls: [--jobs 2] [scenario ...]',
+    commands: [BUILD, compile('rig'), 'build/rig/main.js'],
   },
   allocations: {
     about: 'The bytes that common calls allocate',

@@ -1,13 +1,12 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
 import type { NatsConnection } from '@nats-io/transport-node'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { expect, it, onTestFinished } from 'vitest'
 import { followJetStreamWal, openJetStreamWal } from '../../../src/extensions/jetstream/index.js'
 import { json } from '../../../src/index.js'
 import { isSuccess, send } from '../../helpers/atomic-writes.js'
 import { assertBuildIsFresh } from '../../helpers/project.js'
 import { IS_SOAK } from '../../helpers/tier.js'
-import { walError } from '../../helpers/waiting.js'
 import { range } from '../../system/contract/fixture.js'
 import { NatsCluster } from './cluster.js'
 import { Gate, intercept } from './connections.js'
@@ -99,40 +98,6 @@ it('stores each atomicWritable() once if it is retried after the loss of the wri
   expect(await send(wal, 'unanswered', recordsOf('other'))).toBe(422)
   expect(await storedData(connection, 'log')).toEqual(['answered', ...keys].flatMap(recordsOf))
 })
-
-if (IS_SOAK)
-  describe('a network partition', () => {
-    it('loses, duplicates and reorders nothing, whichever server is isolated', { timeout: 600_000 }, async () => {
-      const { cluster, connection } = await startCluster(true)
-      const load = new Load(await openWriter(connection, 'log', options))
-      await load.waitForProgress()
-      for (const node of [await findLeader(connection), ...cluster.names]) {
-        cluster.networks!.set(node, 'servers', 'down')
-        await sleep(12_000)
-        cluster.networks!.set(node, 'servers', 'up')
-        await load.waitForProgress()
-      }
-      await load.stop()
-      load.check(await storedData(connection, 'log'))
-      console.log(load.summary)
-    })
-
-    it('lets the majority take over and fences the writer in the minority', async () => {
-      const { cluster, connection } = await startCluster(true)
-      await (await openWriter(connection, 'log', options)).close()
-      const isolated = await findLeader(connection)
-      const old = await openWriter(await cluster.connect(isolated), 'log', options)
-      await old.append('before')
-      cluster.networks!.set(isolated, 'servers', 'down')
-      const rejected = walError(old.append('during'), 'WAL_FAILED')
-      const wal = await openWriter(await cluster.connect(cluster.names.find(node => node !== isolated)), 'log', options)
-      await wal.append('new')
-      cluster.networks!.set(isolated, 'servers', 'up')
-      expect(await rejected).toMatchObject({ fenced: true })
-      await wal.append('after')
-      expect(await storedData(connection, 'log')).toEqual(['before', 'new', 'after'])
-    })
-  })
 
 const APPEND_LOOP = `
 for (let n = 0; ; n++) {

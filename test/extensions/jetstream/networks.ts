@@ -26,7 +26,7 @@ export class Networks {
   #create(): void {
     const hub = this.#namespace('hub')
     ip('netns', 'add', hub)
-    for (const bridge of [...networks, ...networks.map(otherSide)]) {
+    for (const bridge of networks) {
       ip('-n', hub, 'link', 'add', bridge, 'type', 'bridge')
       ip('-n', hub, 'link', 'set', bridge, 'up')
     }
@@ -77,16 +77,6 @@ export class Networks {
     ip('-n', this.#namespace('hub'), 'link', 'set', bridgePort(name, network), state)
   }
 
-  /** Lets these machines reach only each other, and reconnects all others. The test stays with the others. */
-  partition(cutOff: readonly string[]): void {
-    for (const name of this.#names) {
-      for (const network of networks) {
-        const bridge = cutOff.includes(name) ? otherSide(network) : network
-        ip('-n', this.#namespace('hub'), 'link', 'set', bridgePort(name, network), 'master', bridge)
-      }
-    }
-  }
-
   remove(): void {
     for (const name of [...this.#names, 'hub']) {
       try {
@@ -100,10 +90,6 @@ export class Networks {
   #namespace(name: string): string {
     return `${this.#prefix}-${name}`
   }
-}
-
-function otherSide(network: Network): string {
-  return `${network}-cut`
 }
 
 function bridgePort(name: string, network: Network): string {

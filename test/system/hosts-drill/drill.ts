@@ -20,7 +20,7 @@ const MAX_SNAPSHOTS = 6
 /** Only turns a hang into a failure. */
 const TIMEOUT_MS = 120_000
 
-type DrillOptions = Partial<Pick<HostConfig, 'ballastBytes' | 'bug'>> & { isolated?: boolean }
+type DrillOptions = Partial<Pick<HostConfig, 'ballastBytes' | 'bug'>>
 
 /** Three servers, a live feed, and a supervisor for three hosts. Every wait rejects as soon as there is an alarm. */
 export class Drill {
@@ -33,7 +33,6 @@ export class Drill {
     alarms: new Set(),
     warnings: new Set(),
     acknowledged: 0,
-    checkedStates: 0,
     answerTimes: [],
   }
   #hosts: Host[] = []
@@ -45,10 +44,9 @@ export class Drill {
     this.config = config
   }
 
-  /** `isolated` gives each server and each host its own network namespace. */
-  static async start({ isolated = false, ballastBytes = 0, bug }: DrillOptions = {}): Promise<Drill> {
+  static async start({ ballastBytes = 0, bug }: DrillOptions = {}): Promise<Drill> {
     assertBuildIsFresh()
-    const cluster = await NatsCluster.start({ isolated, clients: MACHINES })
+    const cluster = await NatsCluster.start()
     onTestFinished(() => cluster.remove())
     const servers = [4222, 4223, 4224].map(port => cluster.rewriteAddresses(`127.0.0.1:${port}`))
     const failover = { pingInterval: 1000, timeout: 2000, maxReconnectAttempts: -1, waitOnFirstConnect: true }
@@ -76,8 +74,7 @@ export class Drill {
   }
 
   #startHost(machine: string): void {
-    const commandPrefix = this.cluster.networks?.commandPrefix(machine) ?? []
-    const host = new Host(machine, { ...this.config }, this.ledger, { root: this.root, commandPrefix })
+    const host = new Host(machine, { ...this.config }, this.ledger, this.root)
     this.#hosts.push(host)
     void host.exited.then(() => {
       if (!host.isDoomed && this.ledger.alarms.size === 0) this.#startHost(machine)
@@ -150,19 +147,6 @@ export class Drill {
   async findLeader(): Promise<string> {
     const { cluster } = await this.until('a leader', () => this.info(this.streams[0]))
     return cluster!.leader!
-  }
-
-  /** Makes one server the leader of the log and of both buckets, so that its loss stops all three. */
-  async moveLeadersTo(server: string): Promise<void> {
-    const body = JSON.stringify({ placement: { preferred: server } })
-    for (const stream of this.streams) {
-      await this.until(`${server} to lead ${stream}`, async () => {
-        const leader = (await this.info(stream))?.cluster?.leader
-        if (leader === undefined || leader === server) return leader
-        await this.connection.request(`$JS.API.STREAM.LEADER.STEPDOWN.${stream}`, body).catch(() => undefined)
-        return false
-      })
-    }
   }
 
   async deleteStreams(names: string[]): Promise<void> {

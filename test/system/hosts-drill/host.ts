@@ -24,7 +24,6 @@ export interface Ledger {
   readonly warnings: Set<string>
   /** The highest index that any host has acknowledged. */
   acknowledged: number
-  checkedStates: number
   /** When a writer's view answered each query. */
   readonly answerTimes: number[]
 }
@@ -33,7 +32,7 @@ type Failure = { code?: string; fenced?: boolean; message: string }
 type Backup = { firstIndex: number; lostViews: string[] }
 type Report =
   | { type: 'opened' }
-  | { type: 'acknowledged'; firstIndex: number; lastIndex: number; server?: string }
+  | { type: 'acknowledged'; firstIndex: number; lastIndex: number }
   | ({ type: 'state' | 'answer' | 'warm'; ballastBytes: number } & State)
   | { type: 'backup'; backup: Backup }
   | { type: 'warning'; text: string }
@@ -53,10 +52,8 @@ export class Host {
   answered: number | undefined
   warm: number | undefined
   firstIndex = 1
-  /** The server through which it last wrote. */
-  server: string | undefined
   backup: Backup | undefined
-  /** Whether the drill has killed, closed, frozen or cut off this host, which then no longer counts as the writer. */
+  /** Whether the drill has killed, closed or frozen this host, which then no longer counts as the writer. */
   isDoomed = false
   hasExited = false
 
@@ -67,14 +64,13 @@ export class Host {
   #failure: Failure | undefined
   #isStopping = false
 
-  constructor(machine: string, config: HostConfig, ledger: Ledger, place: { root: string; commandPrefix: string[] }) {
+  constructor(machine: string, config: HostConfig, ledger: Ledger, root: string) {
     this.machine = machine
     this.#config = config
     this.#ledger = ledger
-    const cwd = mkdtempSync(join(place.root, 'host-'))
-    const program = [process.execPath, fromRoot('test/system/hosts-drill/recorder.mjs'), JSON.stringify(config)]
-    const [command, ...args] = [...place.commandPrefix, ...program]
-    this.#child = spawn(command!, args, { cwd, stdio: ['pipe', 'inherit', 'inherit', 'ipc'] })
+    const cwd = mkdtempSync(join(root, 'host-'))
+    const args = [fromRoot('test/system/hosts-drill/recorder.mjs'), JSON.stringify(config)]
+    this.#child = spawn(process.execPath, args, { cwd, stdio: ['pipe', 'inherit', 'inherit', 'ipc'] })
     // Writes to a killed host fail, and #checkExit() judges its end.
     this.#child.stdin!.on('error', () => {})
     this.#child.on('message', report => this.#onReport(report as Report))
@@ -120,7 +116,6 @@ export class Host {
       case 'acknowledged':
         ledger.acknowledged = Math.max(ledger.acknowledged, report.lastIndex)
         this.firstIndex = report.firstIndex
-        this.server = report.server
         break
       case 'state':
         this.#check(report)
@@ -146,7 +141,6 @@ export class Host {
     const count = this.#ledger.feed.countIfExact(state)
     if (count === undefined || state.ballastBytes !== this.#config.ballastBytes)
       this.#ledger.alarms.add(`a state is wrong: ${JSON.stringify(state)}`)
-    this.#ledger.checkedStates++
     return count
   }
 

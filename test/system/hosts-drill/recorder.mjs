@@ -37,14 +37,13 @@ function fail({ code, fenced, message }) {
 async function open() {
   const retention = { maxBytes: retainedBytes, holdForConsumers: ['daily'] }
   const options = { encoding: json(), retention, highWaterMark: 16 * 1024, logger }
-  if (directory !== undefined) return { wal: await openWal(directory, options) }
+  if (directory !== undefined) return openWal(directory, options)
 
   const failover = { pingInterval: 1000, timeout: 2000, maxReconnectAttempts: -1, waitOnFirstConnect: true }
   const connection = await connect({ servers, ...failover })
   if (bug === 'keeps old snapshots') ignoreSnapshotPurges(connection)
   keepWarm(connection).catch(fail)
-  const wal = await openJetStreamWal(connection, name, { ...options, durability: 'disk', maxBytes: 16 * retainedBytes })
-  return { wal, connection }
+  return openJetStreamWal(connection, name, { ...options, durability: 'disk', maxBytes: 16 * retainedBytes })
 }
 
 async function keepWarm(connection) {
@@ -64,16 +63,9 @@ function close(wal) {
 }
 
 async function record() {
-  const { wal, connection } = await open()
+  const wal = await open()
   const states = scanLog(wal, 'daily', view)
-  wal.on('commit', ({ lastIndex }) =>
-    process.send({
-      type: 'acknowledged',
-      firstIndex: wal.firstIndex,
-      lastIndex,
-      server: connection?.info?.server_name,
-    }),
-  )
+  wal.on('commit', ({ lastIndex }) => process.send({ type: 'acknowledged', firstIndex: wal.firstIndex, lastIndex }))
   process.on('message', ({ type, path }) => {
     if (type === 'query') states.pipe(first()).subscribe({ next: report('answer'), error: fail })
     if (type === 'backup') wal.backup(path).then(backup => process.send({ type, backup }), fail)
