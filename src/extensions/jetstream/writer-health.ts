@@ -5,7 +5,7 @@ import type { Msg, NatsConnection } from '@nats-io/nats-core'
 import { decodeReport, encodeReport, HEALTH_BLOCK, type WriterReport } from '../../codec/metadata/health-block.js'
 import type { WalBase } from '../../core/types/log.js'
 import type { Problem, WriterInfo } from '../../core/types/reports.js'
-import { healthSource } from '../../file-log/describe-health.js'
+import { describeHealth } from '../../file-log/describe-health.js'
 import { systemClock } from '../../util/clock.js'
 import { monotonic, sleep } from '../../util/timers.js'
 import type { WriterAnswer } from '../admin/writer-answer.js'
@@ -53,7 +53,7 @@ function responseBytes({ info }: NatsConnection): number {
 
 function reportOf(wal: WalBase<unknown>): WriterReport | undefined {
   const at = systemClock.now()
-  const health = healthSource(wal).describe()
+  const health = describeHealth(wal)()?.health
   if (health === undefined) return undefined
   // A problem that does not know when it began gets the time of its first report, which here is only that of the request.
   const problems = health.problems.map(({ since = at, ...problem }) => (since < at ? { ...problem, since } : problem))
