@@ -5,7 +5,7 @@ import { OLDER_KEYS } from '../extensions/ship/object.js'
 import { s3 } from '../extensions/ship/s3.js'
 import type { ArchiveStore } from '../extensions/ship/store.js'
 import type { KeySource } from '../extensions/ship/types.js'
-import { UsageError } from './run.js'
+import { isNatsUrl, UsageError } from './run.js'
 
 /** Flags shared by the archive commands. */
 export interface StoreOptions {
@@ -28,7 +28,7 @@ export function openStore(location: string, options: StoreOptions): ArchiveStore
   const [, bucket, prefix] = /^s3:\/\/([^/]+)(?:\/(.*?))?\/?$/.exec(location) ?? []
   const { endpoint, region, virtualHost } = options
   if (bucket !== undefined) return s3({ bucket, prefix, endpoint, region, virtualHost })
-  if (/^(nats|tls):\/\//i.test(location))
+  if (isNatsUrl(location))
     throw new UsageError(
       'A log in JetStream has no archive. The command works on the archive of a backup, which "walrus-wal backup" makes',
     )
