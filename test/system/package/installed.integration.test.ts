@@ -81,6 +81,16 @@ describe('the installed package', () => {
     expect(run(`await import('${specifier}')\n${printWhetherRxjsIsLoaded}`)).toEqual({ status: 0, output: 'no rxjs' })
   })
 
+  it('needs the NATS packages only for a URL, and then names them', () => {
+    const walrus = (...args: string[]) => consumer.node('node_modules/.bin/walrus-wal', ...args)
+    expect(walrus('append', 'log').status).toBe(0)
+    expect(walrus('info', 'log').status).toBe(0)
+    expect(walrus('info', 'nats://127.0.0.1:1/orders')).toEqual({
+      status: 1,
+      output: expect.stringContaining('npm install @nats-io/transport-node'),
+    })
+  })
+
   it.each(['walrus-wal/dist/errors.js', 'walrus-wal/codec/crc32'])('does not export %s', specifier => {
     expect(run(`await import('${specifier}')`).output).toContain('ERR_PACKAGE_PATH_NOT_EXPORTED')
   })
