@@ -9,7 +9,7 @@ export function delayReads(wal: object): () => void {
   log.cursor = options => {
     const cursor = open(options)
     const next = cursor.next.bind(cursor)
-    cursor.next = () => promise.then(next)
+    cursor.next = room => promise.then(() => next(room))
     return cursor
   }
   return resolve

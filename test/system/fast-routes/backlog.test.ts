@@ -104,7 +104,7 @@ test.each([0, 2])(
       const cursor = open({ ...options!, chunkMaxEntries: 2 })
       const next = cursor.next.bind(cursor)
       cursor.next = () =>
-        cursor.nextIndex === 13 && wal.lastIndex > kept ? wal.truncateAfter(kept).then(next) : next()
+        cursor.nextIndex === 13 && wal.lastIndex > kept ? wal.truncateAfter(kept).then(() => next()) : next()
       return cursor
     })
     const { applied, error } = await build(wal, true, kept)
