@@ -56,6 +56,8 @@ export interface ConsumerPlan {
   /** The handler appends a follow-up for some of its entries to the same log. */
   appends?: boolean | undefined
   isOnFollower?: boolean | undefined
+  /** Only for stored scenarios with a steady source: the times at which the consumer must have no backlog. */
+  keepsUpAt?: number[] | undefined
 }
 
 export interface Write {

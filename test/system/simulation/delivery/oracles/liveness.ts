@@ -22,6 +22,7 @@ export function watchLiveness(service: Service): void {
     neverStalls(service, consumer)
     drains(service, consumer)
     catchesUp(service, consumer)
+    keepsUp(service, consumer)
   }
 }
 
@@ -295,6 +296,22 @@ function drains(service: Service, consumer: Consumer): void {
     const isIdle = consumer.busy.size === 0 && since(endedAt, startedAt) > 10 * SECOND
     if (isIdle && !allows('fullDisk', service.wasDiskFull(startedAt))) consumer.alarm('liveness:drain-hangs')
   })
+}
+
+/** A backlog goes away while the source still writes. Then an entry waits only for the call in flight, and for its own. */
+function keepsUp(service: Service, consumer: Consumer): void {
+  const { keepsUpAt = [], sinkLatencyMs, isOnFollower } = consumer.plan
+  const limitMs = 2 * sinkLatencyMs + service.readMs + (isOnFollower ? FOLLOWER_POLL_MS : 0)
+
+  function check(): void {
+    const [oldest] = consumer.ledger.heads()
+    if (oldest !== undefined && since(oldest.storedAt!) > limitMs)
+      consumer.alarm(
+        'liveness:backlog-stays',
+        `entry ${oldest.index} has waited ${Math.round(since(oldest.storedAt!))} ms`,
+      )
+  }
+  for (const time of keepsUpAt) after(time, check)
 }
 
 function catchesUp(service: Service, consumer: Consumer): void {
