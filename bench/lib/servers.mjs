@@ -1,7 +1,16 @@
-// Replicated servers on loopback. Every link, from a host to a server and between servers, has a round trip of 1 ms.
+// Servers on loopback. In a cluster, every link, from a host to a server and between servers, has a round trip of 1 ms.
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { appendFileSync, chmodSync, chownSync, existsSync, mkdirSync, realpathSync, writeFileSync } from 'node:fs'
+import {
+  appendFileSync,
+  chmodSync,
+  chownSync,
+  existsSync,
+  mkdirSync,
+  readFileSync,
+  realpathSync,
+  writeFileSync,
+} from 'node:fs'
 import { connect, createServer } from 'node:net'
 import { dirname, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -17,11 +26,11 @@ export const lacksServers = () =>
   !(existsSync(NATS_SERVER) && existsSync(POSTGRES)) && 'run scripts/install-test-tools.sh to install the servers'
 
 /** Returns a free port for a server, and the port of a proxy that delays what is sent to it. */
-async function delayedPort() {
+async function delayedPort(roundTripMs = ROUND_TRIP_MS) {
   const port = await freePort()
   const proxy = createServer({ noDelay: true }, near => {
     const far = connect({ port, host: '127.0.0.1', noDelay: true })
-    near.on('data', data => setTimeout(() => far.write(data), ROUND_TRIP_MS))
+    near.on('data', data => setTimeout(() => far.write(data), roundTripMs))
     far.pipe(near)
     for (const event of ['error', 'close']) {
       near.on(event, () => far.destroy())
@@ -64,8 +73,8 @@ export async function startNatsCluster(context) {
   return { servers: nodes.map(({ clients }) => `127.0.0.1:${clients.delayed}`), processes }
 }
 
-/** A primary whose commits wait until one of two standbys has synced them, like a majority of three NATS servers. */
-export async function startPostgresCluster(context) {
+/** Creates the data directory 'primary'. Returns the functions that work on it and on its siblings. */
+function preparePostgres(context) {
   const bin = dirname(realpathSync(POSTGRES))
   const directory = join(context.directory, 'postgres')
   mkdirSync(directory)
@@ -79,9 +88,56 @@ export async function startPostgresCluster(context) {
   const run = (command, ...args) => execFileSync(command, args, { ...options, stdio: 'pipe' })
   const configure = (name, text) => appendFileSync(join(directory, name, 'postgresql.conf'), `${text}\n`)
 
-  const primary = await delayedPort()
+  const start = (name, port) =>
+    startServer(context, join(bin, 'postgres'), ['-D', name, '-p', port], options, 'SIGQUIT')
+
   run(join(bin, 'initdb'), '-D', 'primary', '-U', 'bench', '-A', 'trust', '--no-sync', '--no-locale')
   configure('primary', "listen_addresses = '127.0.0.1'\nunix_socket_directories = ''\nwal_keep_size = 1GB")
+  return { run, configure, start }
+}
+
+async function connectWhenUp(database) {
+  const { default: pg } = await import('pg')
+  const pool = new pg.Pool(database)
+  const isUp = () => pool.query('SELECT 1').catch(() => false)
+  while (!(await isUp())) await sleep(100)
+  return pool
+}
+
+/** The CPU time of each child of a process, in microseconds. Needs Linux. */
+function cpuOfChildren(parent) {
+  const children = execFileSync('ps', ['-o', 'pid=', '--ppid', parent], { encoding: 'utf8' }).match(/\d+/g)
+  const times = new Map()
+  for (const pid of children) {
+    try {
+      times.set(pid, Number.parseInt(readFileSync(`/proc/${pid}/schedstat`, 'utf8'), 10) / 1000)
+    } catch {
+      // The backend of an earlier run has just exited.
+    }
+  }
+  return times
+}
+
+/** A single server. Only `url` has the round trip. A CPU timer counts the processes that still run when it is read. */
+export async function startPostgres(context, roundTripMs) {
+  const { configure, start } = preparePostgres(context)
+  const { port, delayed } = await delayedPort(roundTripMs)
+  configure('primary', 'autovacuum = off')
+  const { pid } = start('primary', port)
+  const pool = await connectWhenUp({ host: '127.0.0.1', port, user: 'bench', database: 'postgres' })
+  context.after(() => pool.end())
+
+  function startCpuTimer() {
+    const before = cpuOfChildren(pid)
+    return () => [...cpuOfChildren(pid)].reduce((sum, [child, time]) => sum + time - (before.get(child) ?? 0), 0)
+  }
+  return { url: `postgres://bench@127.0.0.1:${roundTripMs ? delayed : port}/postgres`, pool, startCpuTimer }
+}
+
+/** A primary whose commits wait until one of two standbys has synced them, like a majority of three NATS servers. */
+export async function startPostgresCluster(context) {
+  const { run, configure, start } = preparePostgres(context)
+  const primary = await delayedPort()
   const standbys = ['standby1', 'standby2']
   for (const name of standbys) {
     run('cp', '-a', 'primary', name)
@@ -89,15 +145,10 @@ export async function startPostgresCluster(context) {
     configure(name, `primary_conninfo = 'host=127.0.0.1 port=${primary.delayed} user=bench'`)
   }
   configure('primary', "synchronous_standby_names = 'ANY 1 (*)'")
-  const start = (name, port) =>
-    startServer(context, join(bin, 'postgres'), ['-D', name, '-p', port], options, 'SIGQUIT')
   start('primary', primary.port)
 
-  const { default: pg } = await import('pg')
   const database = { host: '127.0.0.1', port: primary.delayed, user: 'bench', database: 'postgres' }
-  const pool = new pg.Pool(database)
-  const isUp = () => pool.query('SELECT 1').catch(() => false)
-  while (!(await isUp())) await sleep(100)
+  const pool = await connectWhenUp(database)
   for (const name of standbys) start(name, (await delayedPort()).port)
   await pool.query(
     'CREATE TABLE events (position bigserial UNIQUE, key text, version int, data jsonb, PRIMARY KEY (key, version))',

@@ -1,3 +1,4 @@
+import { buffer } from './buffer.mjs'
 import { cluster } from './cluster.mjs'
 import { commands } from './commands.mjs'
 import { consumers } from './consumers.mjs'
@@ -49,6 +50,7 @@ export const workloads = Object.entries({
   jobs,
   footprint,
   recorder,
+  buffer,
   state,
   examples,
   reasons,
