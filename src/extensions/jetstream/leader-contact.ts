@@ -1,8 +1,10 @@
 import type { NatsConnection } from '@nats-io/nats-core'
 
-/** Counted from the first failure, which comes 2 to 4 s into an outage. An election is usually over 9 s into it. */
-const PATIENCE_MS = 8000
-const MAX_PATIENCE_MS = 32_000
+/** Outlasts an election, which begins 4 to 9 s after the loss of a leader. */
+const PATIENCE_MS = 10_000
+const MAX_PATIENCE_MS = 40_000
+/** The first failure of an outage counts for no longer, because this process may have been frozen during the request. */
+const MAX_FIRST_REQUEST_MS = 2000
 
 /**
  * Moves a connection away from a server that has lost its peers. Such a server still answers the client's pings, so the
@@ -13,7 +15,7 @@ const MAX_PATIENCE_MS = 32_000
  */
 export class LeaderContact {
   readonly #connection: NatsConnection
-  /** The monotonic times of the first and the last failure on this server since the last answer. */
+  /** In monotonic time. Ends with an answer or a reconnect. */
   #outage: { since: number; lastFailedAt: number } | undefined
   /** The moves since the last answer. */
   #moves = 0
@@ -39,7 +41,7 @@ export class LeaderContact {
 
     // Nothing is known about a time in which nobody has asked.
     if (this.#outage === undefined || sentAt - this.#outage.lastFailedAt > PATIENCE_MS)
-      this.#outage = { since: now, lastFailedAt: now }
+      this.#outage = { since: Math.max(sentAt, now - MAX_FIRST_REQUEST_MS), lastFailedAt: now }
     this.#outage.lastFailedAt = now
     if (now - this.#outage.since < this.#patienceMs(info.server_id)) return false
 

@@ -32,14 +32,14 @@ function connectTo(pool: string[], { reconnect = true, isCluster = true } = {}) 
 
 it('moves after ten seconds without a leader, and less often if that does not help', () => {
   const { failFor, movedAfterSeconds } = connectTo(['n1', 'n2', 'n3'])
-  failFor(100)
-  expect(movedAfterSeconds).toEqual([10, 28, 62, 96])
+  failFor(120)
+  expect(movedAfterSeconds).toEqual([10, 30, 70, 110])
 })
 
 it('moves again at once, but only once, if the client returns to the same server', () => {
   const { failFor, movedAfterSeconds } = connectTo(['n1'])
-  failFor(50)
-  expect(movedAfterSeconds).toEqual([10, 12, 46])
+  failFor(60)
+  expect(movedAfterSeconds).toEqual([10, 12, 52])
 })
 
 it('stays while a leader answers now and then, as for another log on the connection', () => {
@@ -56,6 +56,19 @@ it('does not count a time without requests', () => {
   failFor(4)
   clock.now += 60_000
   failFor(4)
+  expect(movedAfterSeconds).toEqual([])
+})
+
+it('outlasts an election during which requests fail at once', () => {
+  const { contact, movedAfterSeconds } = connectTo(['n1', 'n2'])
+  for (const end = clock.now + 9500; clock.now < end; clock.now += 100) contact.onFailure(clock.now, clock.now)
+  expect(movedAfterSeconds).toEqual([])
+})
+
+it('stays if a request has timed out because the process was frozen', () => {
+  const { contact, movedAfterSeconds } = connectTo(['n1', 'n2'])
+  clock.now += 60_000
+  contact.onFailure(clock.now - 60_000, clock.now)
   expect(movedAfterSeconds).toEqual([])
 })
 
