@@ -75,8 +75,8 @@ const STEPS = {
     return rotate(CONTROLS).map(({ name }) => `node build/crash/test/system/crash/control.js ${quote(name)}`)
   },
   async rig() {
-    const { SCENARIOS } = await import(resolve('build/rig/scenarios.js'))
-    return rotate(Object.keys(SCENARIOS)).map(name => `node build/rig/main.js ${name}`)
+    const { SCENARIOS } = await import(resolve('build/rig/system/rig/scenarios.js'))
+    return rotate(Object.keys(SCENARIOS)).map(name => `node build/rig/system/rig/main.js ${name}`)
   },
   matrix: () => rotate(MATRICES).map(name => `node test/system/matrix/${name}.mjs`),
   tests: () => rotate(soakTestFiles()).map(path => `WALRUS_SOAK=1 npx vitest run ${path}`),

@@ -74,7 +74,7 @@ const TESTS = {
   },
   rig: {
     about: 'Partitions, power loss and bad disks on three NATS servers, with two controls: [--jobs 2] [scenario ...]',
-    commands: [BUILD, compile('rig'), 'build/rig/main.js'],
+    commands: [BUILD, compile('rig'), 'build/rig/system/rig/main.js'],
   },
   allocations: {
     about: 'The bytes that common calls allocate',
