@@ -77,7 +77,9 @@ describe('a failing system call', () => {
     ['pwrite64:error=EIO:when=9', 'O_DSYNC'],
     ['fdatasync:error=ENOSPC:when=9', 'fsync'],
   ] as const)('fails the log and loses nothing acknowledged: %s, %s', async (what, mode) => {
-    const writer = new Writer(directory, { dsync: mode === 'O_DSYNC', concurrency: 2, entries: 500 }, inject(what))
+    // Only calls on the segment count, because the log survives a failed write of its watermark or its health report.
+    const onSegment = [...inject(what), '-P', `${directory}/0000000000000001-0000000000000001.wal`]
+    const writer = new Writer(directory, { dsync: mode === 'O_DSYNC', concurrency: 2, entries: 500 }, onSegment)
     await writer.ended()
     expect(writer.find('failed')).toMatchObject({ code: 'WAL_FAILED', cause: /error=(\w+)/.exec(what)![1] })
     expect(await check(directory, writer.acknowledged)).toBeGreaterThanOrEqual(writer.acknowledged)
