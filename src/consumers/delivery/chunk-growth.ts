@@ -10,8 +10,6 @@ interface LastChunk {
   /** The number of indexes that it covers, and their stored size. Both include filtered entries. */
   readonly entries: number
   readonly bytes: number
-  /** The end of the log when it was read. */
-  readonly committedIndex: number
   readonly wasCaughtUp: boolean
 }
 
@@ -30,6 +28,11 @@ export class ChunkGrowth<T> {
   /** The size up to which a chunk is extended. One that the cursor delivers larger stays as it is. */
   #bytes = 0
   #last: LastChunk | undefined
+  /**
+   * The end of the log when the last read started. Entries that arrive during a read count too, because nothing can be
+   * committed, or noticed by a follower, while a synchronous handler blocks the event loop.
+   */
+  #countedIndex = 0
   /** Monotonic time at which the last call started, or at which the last chunk was read if it had no call. */
   #calledAt = 0
 
@@ -40,13 +43,14 @@ export class ChunkGrowth<T> {
 
   /** Adjusts the size to what has happened since the last read. */
   beforeRead(): void {
+    const { log, clock } = this.#state
+    const arrived = log.committedIndex - this.#countedIndex
+    this.#countedIndex = log.committedIndex
     const last = this.#last
     if (last === undefined) return
     this.#last = undefined
 
-    const { log, clock } = this.#state
     const { chunkMaxBytes = sizes.chunkBytes, handlerTimeoutMs = Infinity } = this.#limits
-    const arrived = log.committedIndex - last.committedIndex
     if (last.wasCaughtUp) this.#bytes = 0
     if (arrived > last.entries / 2) this.#bytes = Math.min(Math.max(this.#bytes, 2 * last.bytes), chunkMaxBytes)
 
@@ -58,10 +62,12 @@ export class ChunkGrowth<T> {
   /** Called for the chunk that the cursor has delivered, and for each one that extends it. */
   afterRead({ firstIndex, lastIndex }: Chunk<T>, bytes: number): void {
     const { log, clock } = this.#state
+    // The entries that an idle run has waited for say nothing about its speed.
+    const hasWaited = this.#last === undefined && firstIndex > this.#countedIndex
+    if (hasWaited) this.#countedIndex = log.committedIndex
     this.#last = {
       entries: (this.#last?.entries ?? 0) + lastIndex - firstIndex + 1,
       bytes: (this.#last?.bytes ?? 0) + bytes,
-      committedIndex: log.committedIndex,
       wasCaughtUp: lastIndex >= log.committedIndex,
     }
     this.#calledAt = clock.monotonic()
