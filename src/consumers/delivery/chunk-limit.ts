@@ -1,5 +1,7 @@
 /** A size that fails is tried again after at most this many successful calls. */
 const MAX_PROBE_INTERVAL = 64
+/** The search for a sink's limit ends when a size that works is within this fraction of one that was refused. */
+const PRECISION = 1 / 16
 
 /**
  * Learns how large a chunk the handler can process, for a sink with a body limit or a slow link. Sizes are in entries,
@@ -8,11 +10,16 @@ const MAX_PROBE_INTERVAL = 64
  * The limit shrinks when the error policy splits a chunk. The cause may pass, so the limit then probes like TCP's
  * congestion window: it doubles on success, and is back at `n` within log2(n) calls. If the larger size is split too,
  * the limit returns to the size that worked, and the next probe comes four times later.
+ *
+ * After a refused probe, the next ones bisect the range between the two sizes. With doubling alone, the calls could stay
+ * at half of the sink's limit, and never catch up with a source that needs more.
  */
 export class ChunkLimit {
   #size = Infinity
   /** The largest size that has succeeded since the limit last shrank, or 0. */
   #proven = 0
+  /** The size of the last probe that was refused, or 0. */
+  #refused = 0
   #successes = 0
   #probeInterval = 1
 
@@ -35,13 +42,16 @@ export class ChunkLimit {
 
     this.#successes++
     if (this.#successes < this.#probeInterval) return
-    this.#size *= 2
+    const step = Math.floor((this.#refused - this.#size) / 2)
+    const isSearching = 2 * step > this.#size * PRECISION
+    this.#size += isSearching ? step : this.#size
     this.#successes = 0
   }
 
-  /** A chunk of `size` was split. */
-  failed(size: number): void {
+  /** A chunk of `size` was split. A timeout starts no search, because calls that just meet it would often miss it. */
+  failed(size: number, hasTimedOut: boolean): void {
     this.#successes = 0
+    this.#refused = this.#isProbe(size) && !hasTimedOut ? size : 0
     if (this.#isProbe(size)) {
       this.#size = this.#proven
       this.#probeInterval = Math.min(4 * this.#probeInterval, MAX_PROBE_INTERVAL)
