@@ -15,7 +15,7 @@ export const CONTROLS: Control[] = [
     name: 'opens the snapshots after it has copied the segments',
     file: BACKUP,
     from: 'await copySnapshots(job.fs, snapshots,',
-    to: 'await snapshots.check(); await copySnapshots(job.fs, new OpenSnapshots(job.fs, job.source),',
+    to: 'await snapshots.check(); await copySnapshots(job.fs, captured.snapshots = new OpenSnapshots(job.fs, job.source),',
     alarm: /has no snapshot that fits/,
   },
   {
