@@ -27,6 +27,11 @@ export function withServerVersion(connection: NatsConnection, version: string): 
   return override(connection, { info: { ...connection.info!, version } })
 }
 
+/** A connection whose server claims to be in a cluster. It calls `reconnect` instead of reconnecting. */
+export function asClusterMember(connection: NatsConnection, reconnect: () => Promise<void>): NatsConnection {
+  return override(connection, { info: { ...connection.info!, cluster: 'cluster' }, reconnect })
+}
+
 /** Drops all direct gets, like a frozen replica, and counts them. */
 export function withoutDirectGets(connection: NatsConnection) {
   const dropped = { count: 0 }
