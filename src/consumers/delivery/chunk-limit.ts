@@ -2,6 +2,8 @@
 const MAX_PROBE_INTERVAL = 64
 /** The search for a sink's limit ends when a size that works is within this fraction of one that was refused. */
 const PRECISION = 1 / 16
+/** The share of its size that the limit keeps if the search has ended too close to the sink's limit. */
+const STEP_BACK = 7 / 8
 
 /**
  * Learns how large a chunk the handler can process, for a sink with a body limit or a slow link. Sizes are in entries,
@@ -12,7 +14,8 @@ const PRECISION = 1 / 16
  * the limit returns to the size that worked, and the next probe comes four times later.
  *
  * After a refused probe, the next ones bisect the range between the two sizes. With doubling alone, the calls could stay
- * at half of the sink's limit, and never catch up with a source that needs more.
+ * at half of the sink's limit, and never catch up with a source that needs more. Entries vary in size, so a
+ * size that the search has found can be refused later. The limit then steps back once, and halves if that fails too.
  */
 export class ChunkLimit {
   #size = Infinity
@@ -51,8 +54,12 @@ export class ChunkLimit {
   /** A chunk of `size` was split. A timeout starts no search, because calls that just meet it would often miss it. */
   failed(size: number, hasTimedOut: boolean): void {
     this.#successes = 0
-    this.#refused = this.#isProbe(size) && !hasTimedOut ? size : 0
-    if (this.#isProbe(size)) {
+    const isProbe = this.#isProbe(size)
+    const isNearLimit = !isProbe && !hasTimedOut && size > this.#refused / 2 && size < this.#refused
+    this.#refused = isProbe && !hasTimedOut ? size : 0
+    if (isNearLimit) this.#proven = Math.floor(size * STEP_BACK)
+
+    if (isProbe || isNearLimit) {
       this.#size = this.#proven
       this.#probeInterval = Math.min(4 * this.#probeInterval, MAX_PROBE_INTERVAL)
     } else {
