@@ -18,7 +18,7 @@ it('computes each message once for all viewers, and gives a late viewer the late
   })
 
   let computed = 0
-  const code = sample('guides/projections.md', 'topTenMessage').replace("8080, 'localhost'", "0, '127.0.0.1'")
+  const code = sample('guides/views.md', 'topTenMessage').replace("8080, 'localhost'", "0, '127.0.0.1'")
   const body = transformSync('sample.ts', code)
     .code.replace(/^import .*/gm, '')
     .replace('const topTen', 'count(); $&')
