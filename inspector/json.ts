@@ -1,14 +1,14 @@
 // Values are displayed as slices of the stored text. JSON.parse() would round 64-bit integers, reorder numeric keys
 // and drop duplicate ones.
 import { type Node, parseTree } from 'jsonc-parser'
-import type { EntryView } from './types.js'
+import type { EntryReport } from './types.js'
 
 const MAX_FIELD_DEPTH = 6
 const MAX_ARRAY_FIELDS = 3
-const fieldCache = new WeakMap<EntryView, Map<string, string>>()
+const fieldCache = new WeakMap<EntryReport, Map<string, string>>()
 
 /** Returns a syntax tree, which is partial if the text was shortened. */
-export function parsePayload({ kind, text }: EntryView): Node | undefined {
+export function parsePayload({ kind, text }: EntryReport): Node | undefined {
   try {
     return kind === 'json' ? parseTree(text) : undefined
   } catch {
@@ -28,7 +28,7 @@ export function sourceText(text: string, { offset, length }: Node): string {
 }
 
 /** Maps paths in filter syntax, such as `data.customer.name` and `headers.type`, to their display text. */
-export function entryFields(entry: EntryView): Map<string, string> {
+export function entryFields(entry: EntryReport): Map<string, string> {
   const cached = fieldCache.get(entry)
   if (cached !== undefined) return cached
   const fields = new Map<string, string>()

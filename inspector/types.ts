@@ -1,14 +1,14 @@
 import type { RecoveryReport, WalStats, WriterInfo } from '../src/core/types/reports.js'
-import type { consumerView } from '../src/extensions/admin/consumer-view.js'
+import type { consumerReport } from '../src/extensions/admin/consumer-report.js'
 import type { Forecast } from '../src/extensions/inspector/forecast.js'
 import type { Sample } from '../src/extensions/inspector/sampler.js'
-import type { SegmentView } from '../src/extensions/inspector/state.js'
+import type { SegmentReport } from '../src/extensions/inspector/state.js'
 import type { VerificationState } from '../src/extensions/inspector/verification.js'
 
-export type { EntryPage, EntryQuery, EntryRow, EntryView } from '../src/extensions/inspector/entries.js'
+export type { EntryPage, EntryQuery, EntryReport, EntryRow } from '../src/extensions/inspector/entries.js'
 export type { KeyPage } from '../src/extensions/inspector/keys.js'
-export type { Sample, SegmentView, VerificationState }
-export type Consumer = ReturnType<typeof consumerView>
+export type { Sample, SegmentReport, VerificationState }
+export type Consumer = ReturnType<typeof consumerReport>
 
 /** The response of `api/state`. Unknown facts are omitted. */
 export interface State {
@@ -34,7 +34,7 @@ export interface State {
   lastEntryTime?: number
   forecast?: Forecast
   consumers?: Consumer[]
-  segments?: SegmentView[]
+  segments?: SegmentReport[]
 }
 
 export interface ViewProps {

@@ -2,7 +2,7 @@ import { useState } from 'preact/hooks'
 import { Facts } from '../components.jsx'
 import { formatBytes, formatCount, formatTime, plural } from '../format.js'
 import { entriesUrl } from '../route.js'
-import type { SegmentView, VerificationState, ViewProps } from '../types.js'
+import type { SegmentReport, VerificationState, ViewProps } from '../types.js'
 
 /** Beyond this, each bar represents several segments. */
 const MAX_BARS = 600
@@ -82,11 +82,11 @@ function moveFocus({ key, target }: KeyboardEvent): void {
   if (sibling instanceof HTMLElement) sibling.focus()
 }
 
-function describeSize({ bytes, compressedBytes }: SegmentView): string {
+function describeSize({ bytes, compressedBytes }: SegmentReport): string {
   return formatBytes(bytes) + (compressedBytes === undefined ? '' : `, compressed to ${formatBytes(compressedBytes)}`)
 }
 
-function describeIntegrity(segment: SegmentView, verification: VerificationState): string {
+function describeIntegrity(segment: SegmentReport, verification: VerificationState): string {
   if (segment.findings.length > 0) return segment.findings.join(', ')
   if (verification.kind !== 'done' || segment.firstIndex > verification.lastIndex) return 'not verified'
   const extent = segment.lastIndex > verification.lastIndex ? ` up to entry ${formatCount(verification.lastIndex)}` : ''

@@ -4,7 +4,7 @@ import { isConsumerName } from '../checkpoints/name.js'
 import { WalError } from '../core/errors.js'
 import type { ConsumerWaitOptions } from '../core/types/consumers.js'
 import { checkArgument, checkOptions, type OptionRule, rules } from '../core/validate.js'
-import { retiringAdvice } from '../core/view-name.js'
+import { retiringAdvice } from '../core/view-advice.js'
 
 const nameRule: OptionRule = {
   must: 'be 1 to 128 characters from A-Z a-z 0-9 . _ - and not start with a dot',

@@ -1,8 +1,8 @@
 import type { Format } from '../codec/record/format.js'
 import type { Logger } from '../core/types/opening.js'
 import type { FileSystem } from '../file-system/types.js'
+import type { DurableState } from '../segments/follower/durable-state.js'
 import { type CommitsEnd, findUnpublished } from '../segments/follower/unpublished.js'
-import type { FollowView } from '../segments/follower/view.js'
 import { LOCK_NAME } from '../segments/model/name.js'
 import type { Clock } from '../util/clock.js'
 
@@ -25,8 +25,8 @@ const QUIET_MS = 2000
  */
 export class DeadWriterScan {
   readonly #config: DeadWriterScanConfig
-  /** The view for which the scan is complete. */
-  #scannedView: FollowView | undefined
+  /** The state for which the scan is complete. */
+  #scannedState: DurableState | undefined
   #unconfirmedEntries = 0
   /** True if the lock cannot be queried and `QUIET_MS` has not elapsed yet. */
   isUndecided = false
@@ -38,9 +38,9 @@ export class DeadWriterScan {
     this.#changedAt = this.#nextCheckAt = config.clock.monotonic()
   }
 
-  /** Number of entries after this view that are hidden because they cannot be proven durable. */
-  unconfirmedEntries(view: FollowView): number {
-    return this.#scannedView === view ? this.#unconfirmedEntries : 0
+  /** Number of entries after this state that are hidden because they cannot be proven durable. */
+  unconfirmedEntries(state: DurableState): number {
+    return this.#scannedState === state ? this.#unconfirmedEntries : 0
   }
 
   /** Records that the writer published a change. */
@@ -49,17 +49,17 @@ export class DeadWriterScan {
     this.#nextCheckAt = this.#changedAt + CHECK_MS
   }
 
-  /** If the writer is dead, returns the end of any durable commits after `view`. Rate-limited unless `force` is set. */
-  async scan(view: FollowView, force = false): Promise<CommitsEnd | undefined> {
+  /** If the writer is dead, returns the end of any durable commits after `state`. Rate-limited unless `force` is set. */
+  async scan(state: DurableState, force = false): Promise<CommitsEnd | undefined> {
     const at = this.#config.clock.monotonic()
-    if (this.#scannedView === view || (!force && at < this.#nextCheckAt)) return undefined
+    if (this.#scannedState === state || (!force && at < this.#nextCheckAt)) return undefined
     this.#nextCheckAt = at + CHECK_MS
     if (await this.#mayBeAlive(at)) return undefined
     const { fs, format } = this.#config
-    const { durableEnd, lastIndexSeen, reason } = await findUnpublished(fs, format, view)
-    if (durableEnd !== undefined && durableEnd.offset > view.segments.at(-1)!.end.offset) return durableEnd
-    this.#scannedView = view
-    this.#reportUnconfirmed(lastIndexSeen - view.lastIndex, reason)
+    const { durableEnd, lastIndexSeen, reason } = await findUnpublished(fs, format, state)
+    if (durableEnd !== undefined && durableEnd.offset > state.segments.at(-1)!.end.offset) return durableEnd
+    this.#scannedState = state
+    this.#reportUnconfirmed(lastIndexSeen - state.lastIndex, reason)
     return undefined
   }
 

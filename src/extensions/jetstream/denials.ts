@@ -5,7 +5,7 @@ import { isPermissionDenied } from './errors.js'
 const wrappers = new WeakMap<NatsConnection, NatsConnection>()
 
 /**
- * Returns a view of the connection whose requests to a JetStream domain reject if they are denied.
+ * Returns a wrapper of the connection whose requests to a JetStream domain reject if they are denied.
  *
  * A server removes its own domain from a subject before it checks permissions. @nats-io/nats-core 3.4.0 matches denials
  * to requests by subject, so the request would only time out. Omitting the domain instead would be unsafe, because the

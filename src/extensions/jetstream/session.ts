@@ -261,7 +261,7 @@ export class Session {
   }
 
   /**
-   * Returns the leader's view of a stream. Throws a retryable error if a replica answers because there is no leader, or
+   * Returns the leader's stream info. Throws a retryable error if a replica answers because there is no leader, or
    * if the leader has not heard from a majority recently, because they may have elected another.
    */
   async streamInfo(stream: string, subjectFilter?: string): Promise<StreamInfo> {

@@ -72,7 +72,7 @@ export async function askWriter(frames: FrameSource): Promise<WriterAnswer> {
   const { stream } = frames
   const deadline = monotonic() + WAIT_MS
   for (;;) {
-    const { isClosed, writer } = frames.view.control
+    const { isClosed, writer } = frames.state.control
     if (isClosed) return { writer: { state: 'closed' } }
     const unknown = { state: 'unknown' as const, ...processOf(writer) }
     const isLastAttempt = monotonic() >= deadline

@@ -138,10 +138,10 @@ it('fails a full verification and a restore if the newest segment lacks commits 
   await fill(wal, 2)
   const recovered = await fixture.open({ directory: '/log' }, fixture.fs.killImage({ seed: 0 }))
 
-  const { view } = LocalLog.prototype
+  const { state } = LocalLog.prototype
   onTestFinished(() => void vi.restoreAllMocks())
-  vi.spyOn(LocalLog.prototype, 'view').mockImplementation(async function (this: LocalLog) {
-    const result = await view.call(this)
+  vi.spyOn(LocalLog.prototype, 'state').mockImplementation(async function (this: LocalLog) {
+    const result = await state.call(this)
     const newest = result.segments.at(-1)!
     newest.end = emptyEnd(newest.header, newest.contentStart)
     return result

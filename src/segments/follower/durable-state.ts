@@ -27,18 +27,18 @@ import { chainSegments } from '../recovery/open-store.js'
 const { isDeepStrictEqual } = builtin('util')
 
 /** The part of a log that a follower may expose. Crash recovery never discards any of it. */
-export interface FollowView {
+export interface DurableState {
   manifest: Manifest
   firstIndex: number
   /** The last index that is known to be durable. */
   lastIndex: number
   /** Oldest first. The newest segment ends at its durable offset. */
   segments: readonly Segment[]
-  /** The headers of `segments`, which the next view reuses. */
+  /** The headers of `segments`, which the next state reuses. */
   files: readonly SegmentFile[]
   /** The later of the watermark's epoch and the newest segment header's. */
   epoch: Epoch
-  /** The epochs in the manifest, watermark and segment headers, and all since the previous view. Oldest first. */
+  /** The epochs in the manifest, watermark and segment headers, and all since the previous state. Oldest first. */
   epochs: readonly Epoch[]
 }
 
@@ -74,7 +74,7 @@ function inconsistentFilesError(directory: string, { message, cause }: Inconsist
 }
 
 /**
- * Loads a view of a log without taking its lock. With a `previous` view, only the headers that changed are read.
+ * Loads a state of a log without taking its lock. With a `previous` state, only the headers that changed are read.
  *
  * The manifest, the watermark and the segments are read in that order. The writer creates a segment before either file
  * names it, so rotations cannot invalidate a load, however slow it is. Other concurrent changes throw Overtaken. Callers
@@ -82,37 +82,37 @@ function inconsistentFilesError(directory: string, { message, cause }: Inconsist
  *
  * A segment that neither file names yet may not survive power loss. It is left out if its id exceeds `maxUnnamedId`.
  */
-export async function loadFollowView(
+export async function loadDurableState(
   fs: FileSystem,
   directory: string,
   format: Format,
   manifest: Manifest,
-  previous?: FollowView,
+  previous?: DurableState,
   maxUnnamedId = Infinity,
-): Promise<FollowView> {
+): Promise<DurableState> {
   const watermark = await readWatermark(fs, directory, manifest.logId)
   return loadSegments({ fs, directory, format, previous, known: previous, watermark }, manifest, maxUnnamedId)
 }
 
 /**
- * Like loadFollowView(), but the log had the first index and the durable end at the same time. Readers need both:
+ * Like loadDurableState(), but the log had the first index and the durable end at the same time. Readers need both:
  *
- * - With an older first index, the view could have a key from before and after its restart at version 1, and a read of
+ * - With an older first index, the state could have a key from before and after its restart at version 1, and a read of
  *   the key would skip the earlier entries.
  * - With a newer one, it could lack both the deleted entries and the snapshot that replaced them, or even be empty.
  *
  * As with a seqlock, a load counts only if the first index was the same before and after it. A busy event loop could lose
  * that race against retention every time, so the second attempt blocks. It reuses the headers that the first has read.
  */
-export async function loadReaderView(
+export async function loadReaderState(
   fs: FileSystem,
   directory: string,
   format: Format,
   manifest: Manifest,
-  previous?: FollowView,
+  previous?: DurableState,
   maxUnnamedId = Infinity,
-): Promise<FollowView> {
-  const known = await loadFollowView(fs, directory, format, manifest, previous, maxUnnamedId)
+): Promise<DurableState> {
+  const known = await loadDurableState(fs, directory, format, manifest, previous, maxUnnamedId)
   if ((await readManifest(fs, directory)).firstIndex === manifest.firstIndex) return known
 
   const current = readManifestSync(fs, directory)
@@ -121,8 +121,8 @@ export async function loadReaderView(
     // A segment that was created after these reads would move the end.
     const newestKnownId = known.files.at(-1)!.id
     const source = { fs, directory, format, previous, known, watermark, isBlocking: true }
-    const view = await loadSegments(source, current, newestKnownId)
-    if (view.manifest.firstIndex === current.firstIndex) return view
+    const state = await loadSegments(source, current, newestKnownId)
+    if (state.manifest.firstIndex === current.firstIndex) return state
   }
   throw new Overtaken('the writer truncated the log while it was being read')
 }
@@ -131,14 +131,14 @@ function isSameEpoch(a: Manifest, b: Manifest): boolean {
   return a.epochs.at(-1)!.id === b.epochs.at(-1)!.id
 }
 
-async function loadSegments(source: ViewSource, manifest: Manifest, maxUnnamedId: number): Promise<FollowView> {
+async function loadSegments(source: StateSource, manifest: Manifest, maxUnnamedId: number): Promise<DurableState> {
   const { fs, directory, known, isBlocking } = source
 
-  // The usual changes can be predicted from an earlier view, which saves a listing of the directory.
+  // The usual changes can be predicted from an earlier state, which saves a listing of the directory.
   const predicted = known && predictNames(known, manifest)
   if (predicted !== undefined) {
     try {
-      return buildView(source, manifest, await readFiles(source, predicted), manifest.newestId)
+      return buildState(source, manifest, await readFiles(source, predicted), manifest.newestId)
     } catch {
       // The listing below shows what is wrong.
     }
@@ -154,7 +154,7 @@ async function loadSegments(source: ViewSource, manifest: Manifest, maxUnnamedId
   let files: SegmentFile[] | undefined
   try {
     files = await readFiles(source, names)
-    return buildView(source, manifest, files, newestListed)
+    return buildState(source, manifest, files, newestListed)
   } catch (cause) {
     const mayBeRace = cause instanceof Inconsistent || (cause instanceof WalError && cause.code === 'WAL_CORRUPT')
     const current = mayBeRace ? await readManifest(fs, directory).catch(() => manifest) : manifest
@@ -163,7 +163,7 @@ async function loadSegments(source: ViewSource, manifest: Manifest, maxUnnamedId
     try {
       // Retention advances the first index before it deletes segments, so the current one covers all that are missing.
       if (files && isSameEpoch(current, manifest))
-        return buildView(source, { ...manifest, firstIndex: current.firstIndex }, files, newestListed)
+        return buildState(source, { ...manifest, firstIndex: current.firstIndex }, files, newestListed)
     } catch {
       // Something else has changed too.
     }
@@ -171,19 +171,19 @@ async function loadSegments(source: ViewSource, manifest: Manifest, maxUnnamedId
   }
 }
 
-interface ViewSource {
+interface StateSource {
   fs: FileSystem
   directory: string
   format: Format
   watermark: DurableWatermark | undefined
-  /** The view that the new one replaces. */
-  previous: FollowView | undefined
-  /** The view whose headers are reused. */
-  known: FollowView | undefined
+  /** The state that the new one replaces. */
+  previous: DurableState | undefined
+  /** The state whose headers are reused. */
+  known: DurableState | undefined
   isBlocking?: boolean
 }
 
-function buildView(source: ViewSource, manifest: Manifest, files: SegmentFile[], newestListed: number): FollowView {
+function buildState(source: StateSource, manifest: Manifest, files: SegmentFile[], newestListed: number): DurableState {
   const { watermark } = source
   const chain = buildVisibleChain(files, manifest, newestListed)
   const { linked, firstIndex } = chain
@@ -211,8 +211,8 @@ function buildView(source: ViewSource, manifest: Manifest, files: SegmentFile[],
   }
 }
 
-/** Reads the epochs that started after the previous view and have already dropped out of the manifest. */
-function missedEpochs({ fs, format, previous }: ViewSource, { epochs }: Manifest, segments: Segment[]): Epoch[] {
+/** Reads the epochs that started after the previous state and have already dropped out of the manifest. */
+function missedEpochs({ fs, format, previous }: StateSource, { epochs }: Manifest, segments: Segment[]): Epoch[] {
   if (previous === undefined || previous.epochs.at(-1)!.counter >= epochs[0]!.counter) return []
   const from = segments.findLastIndex(({ id }) => id <= previous.files.at(-1)!.id)
   return readEpochs(fs, format, segments.slice(Math.max(0, from)))
@@ -221,7 +221,7 @@ function missedEpochs({ fs, format, previous }: ViewSource, { epochs }: Manifest
 type SegmentNames = Catalog['segments']
 
 /** After a head truncation or a single rotation, the segments are known without listing the directory. */
-function predictNames({ files, epoch }: FollowView, manifest: Manifest): SegmentNames | undefined {
+function predictNames({ files, epoch }: DurableState, manifest: Manifest): SegmentNames | undefined {
   const added = manifest.newestId - files.at(-1)!.id
   if (added < 0 || added > 1 || manifest.epochs.at(-1)!.id !== epoch.id) return undefined
   const known = files.map(({ path, id, firstIndex }) => ({ name: basename(path), id, firstIndex }))
@@ -255,10 +255,10 @@ function buildVisibleChain(files: SegmentFile[], manifest: Manifest, newestListe
 }
 
 /**
- * Reads headers from the newest segment down to one that the known view has. Its random salt shows that the older
+ * Reads headers from the newest segment down to one that the known state has. Its random salt shows that the older
  * ones are unchanged too. Leaves out older segments that were deleted since the listing.
  */
-async function readFiles({ fs, directory, format, known }: ViewSource, names: SegmentNames): Promise<SegmentFile[]> {
+async function readFiles({ fs, directory, format, known }: StateSource, names: SegmentNames): Promise<SegmentFile[]> {
   const knownFiles = new Map(known?.files.map(file => [file.id, file]))
   const buffer = Buffer.alloc(format.headerBytes)
   const files: SegmentFile[] = []
@@ -328,9 +328,9 @@ function knownEpochs(
   return [...byCounter.values()].sort((a, b) => a.counter - b.counter)
 }
 
-/** True if the watermark is in the view's current epoch and newest segment, so the view need not be reloaded. */
-export function isAdvance(watermark: DurableWatermark, view: FollowView): boolean {
-  const { epoch, segments, manifest } = view
+/** True if the watermark is in the state's current epoch and newest segment, so the state need not be reloaded. */
+export function isAdvance(watermark: DurableWatermark, state: DurableState): boolean {
+  const { epoch, segments, manifest } = state
   return (
     watermark.logId === manifest.logId &&
     watermark.epoch.counter === epoch.counter &&
@@ -340,10 +340,10 @@ export function isAdvance(watermark: DurableWatermark, view: FollowView): boolea
 }
 
 /**
- * Returns the last index on which both views agree, or Infinity if nothing was truncated. Throws WAL_CORRUPT if the
+ * Returns the last index on which both states agree, or Infinity if nothing was truncated. Throws WAL_CORRUPT if the
  * directory now holds a different log, and WAL_TRUNCATED if it holds a copy that diverges from entries already exposed.
  */
-export function commonIndex(before: FollowView, after: FollowView): number {
+export function commonIndex(before: DurableState, after: DurableState): number {
   const path = after.segments.at(-1)!.path
   if (before.manifest.logId !== after.manifest.logId) throw foreignLogError(path)
   const last = before.epochs.at(-1)!
@@ -366,8 +366,8 @@ export function commonIndex(before: FollowView, after: FollowView): number {
 export async function includeRecoveredCommits(
   fs: FileSystem,
   directory: string,
-  before: FollowView,
-  after: FollowView,
+  before: DurableState,
+  after: DurableState,
 ): Promise<void> {
   const { header, end, firstIndex } = after.segments.at(-1)!
   const exposed = Math.min(before.lastIndex, commonIndex(before, after))
@@ -378,7 +378,7 @@ export async function includeRecoveredCommits(
 }
 
 /** Handles a log that was replaced by a copy from an earlier epoch. */
-function commonIndexAfterRollback(before: FollowView, after: FollowView): number {
+function commonIndexAfterRollback(before: DurableState, after: DurableState): number {
   if (divergedEpochs(before, after).length > 0) return commonWithDiverged(before, after)
   const newest = after.epochs.at(-1)!.counter
   const later = before.epochs.filter(({ counter }) => counter > newest)
@@ -392,13 +392,13 @@ function commonIndexAfterRollback(before: FollowView, after: FollowView): number
   throw new OlderState('the log reverted to an older state', { cause })
 }
 
-/** Epochs that have the same counter but different IDs in the two views. */
-function divergedEpochs(before: FollowView, after: FollowView): Epoch[] {
+/** Epochs that have the same counter but different IDs in the two states. */
+function divergedEpochs(before: DurableState, after: DurableState): Epoch[] {
   return before.epochs.filter(({ counter, id }) => after.epochs.some(e => e.counter === counter && e.id !== id))
 }
 
 /** Handles a log that was replaced by a copy, where both were written to after the copy was made. */
-function commonWithDiverged(before: FollowView, after: FollowView): number {
+function commonWithDiverged(before: DurableState, after: DurableState): number {
   const { counter } = divergedEpochs(before, after)[0]!
   const starts = [...before.epochs, ...after.epochs].filter(epoch => epoch.counter >= counter)
   const common = minimum(starts.map(({ startIndex }) => startIndex - 1))
@@ -409,7 +409,7 @@ function commonWithDiverged(before: FollowView, after: FollowView): number {
 }
 
 function replacedError(
-  { segments }: FollowView,
+  { segments }: DurableState,
   found: string,
   range: { firstIndex: number; lastIndex: number },
 ): WalError {

@@ -1,5 +1,5 @@
-import type { LogEpoch } from './backend.js'
-import { originIndex } from './position.js'
+import type { LogEpoch } from '../../core/backend.js'
+import { originIndex } from '../../core/position.js'
 
 /** Which entries a log, a copy or an archived state still has. */
 export interface RemainingEntries {

@@ -6,7 +6,7 @@ import { reportedKind, viewOfHold } from '../../core/hold-kind.js'
 import type { ConsumerInfo, RetryingKey } from '../../core/types/consumers.js'
 import type { WalBase } from '../../core/types/log.js'
 import type { WriterInfo } from '../../core/types/reports.js'
-import { STUCK_VIEW, VIEW_RECOVERY, viewAdviceForFiles } from '../../core/view-name.js'
+import { STUCK_VIEW, VIEW_RECOVERY, viewAdviceForFiles } from '../../core/view-advice.js'
 import { systemClock } from '../../util/clock.js'
 import { withClosing } from '../../util/promises.js'
 import { timestampAfter } from './stored-entries.js'
@@ -77,7 +77,7 @@ export async function withLagTimes(
 type WithErrorText<T> = Omit<T, 'error'> & { error?: string }
 
 /** Replaces the errors with their messages, because JSON.stringify() turns an Error into `{}`. */
-export function consumerView({
+export function consumerReport({
   retries,
   ...consumer
 }: InspectedConsumer): WithErrorText<Omit<InspectedConsumer, 'retries'>> & { retries?: WithErrorText<RetryingKey>[] } {
