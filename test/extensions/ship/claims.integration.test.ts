@@ -1,5 +1,5 @@
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { Uploader } from '../../../src/extensions/ship/uploader.js'
+import { Uploader } from '../../../src/extensions/ship/shipping/uploader.js'
 import { ClaimsScenario } from './claims-scenario.js'
 
 // For a long run: npm run soak -- all --minutes 10 archive-claims

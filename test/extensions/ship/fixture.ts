@@ -11,7 +11,7 @@ import {
   type ShipOptions,
   type WalShipper,
 } from '../../../src/extensions/ship/index.js'
-import { startShipper } from '../../../src/extensions/ship/shipper.js'
+import { startShipper } from '../../../src/extensions/ship/shipping/shipper.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { type LogOptions, openLog } from '../../helpers/open-log.js'

@@ -1,8 +1,8 @@
 import { randomBytes } from 'node:crypto'
 import { describe, expect, it } from 'vitest'
 import { crc32OfAll } from '../../../src/codec/bytes/crc32.js'
+import { decodeHeader, ObjectCodec, type ObjectMetadata } from '../../../src/extensions/ship/archive/object.js'
 import { verifyArchive } from '../../../src/extensions/ship/index.js'
-import { decodeHeader, ObjectCodec, type ObjectMetadata } from '../../../src/extensions/ship/object.js'
 import { expectSameLog, fill, shippedLog } from './fixture.js'
 
 /** An archive whose newest object can be rewritten with valid checksums. */

@@ -1,7 +1,7 @@
 import { describe, expect, it, vi } from 'vitest'
 import { MAX_EPOCHS } from '../../../src/codec/metadata/manifest.js'
 import type { WalShipper } from '../../../src/extensions/ship/index.js'
-import { Uploader } from '../../../src/extensions/ship/uploader.js'
+import { Uploader } from '../../../src/extensions/ship/shipping/uploader.js'
 import type { Wal } from '../../../src/index.js'
 import { expectSameLog, fill, readAll, shipEach, shippedLog } from './fixture.js'
 

@@ -1,6 +1,6 @@
 import { once } from 'node:events'
 import { describe, expect, it } from 'vitest'
-import { objectName } from '../../../src/extensions/ship/archive.js'
+import { objectName } from '../../../src/extensions/ship/archive/archive.js'
 import { pruneArchive, type ShipOptions, StoreError, verifyArchive } from '../../../src/extensions/ship/index.js'
 import { health } from '../../../src/index.js'
 import { DAY_MS, expectSameLog, readAll, shipEach, shippedLog } from './fixture.js'

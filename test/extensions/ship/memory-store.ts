@@ -1,4 +1,4 @@
-import type { ArchiveStore, StoredObject, StoreGetOptions } from '../../../src/extensions/ship/store.js'
+import type { ArchiveStore, StoredObject, StoreGetOptions } from '../../../src/extensions/ship/stores/store.js'
 
 interface StoreCall {
   kind: 'put' | 'get' | 'delete' | 'list'

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
+import { HEADER_BYTES } from '../../../src/extensions/ship/archive/object.js'
 import { pruneArchive, restoreWal } from '../../../src/extensions/ship/index.js'
-import { HEADER_BYTES } from '../../../src/extensions/ship/object.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { everyChange, expectSameLog, fill, shipEach, shippedLog } from './fixture.js'
 import { MemoryStore } from './memory-store.js'

@@ -1,7 +1,7 @@
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { MAX_EPOCHS } from '../../../src/codec/metadata/manifest.js'
 import { verifyArchive } from '../../../src/extensions/ship/index.js'
-import { LocalLog } from '../../../src/extensions/ship/local-log.js'
+import { LocalLog } from '../../../src/extensions/ship/shipping/local-log.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { Wal } from '../../../src/index.js'
 import { emptyEnd } from '../../../src/segments/model/segment.js'

@@ -1,5 +1,5 @@
 import { afterEach, describe, expect, it, vi } from 'vitest'
-import { Archive } from '../../../src/extensions/ship/archive.js'
+import { Archive } from '../../../src/extensions/ship/archive/archive.js'
 import { BacklogSimulation } from './backlog-simulation.js'
 import { Simulation } from './simulation.js'
 

@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, vi } from 'vitest'
 import { type RestoreOptions, type ShipOptions, verifyArchive } from '../../../src/extensions/ship/index.js'
-import { SnapshotUploader } from '../../../src/extensions/ship/snapshot-uploader.js'
+import { SnapshotUploader } from '../../../src/extensions/ship/shipping/snapshot-uploader.js'
 import { snapshotStore, type Wal } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { fill, shippedLog } from './fixture.js'
