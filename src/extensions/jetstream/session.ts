@@ -257,7 +257,8 @@ export class Session {
       throw new WalError('WAL_UNSUPPORTED_VERSION', `nats-server ${version} is too old. ${advice}.`)
     if (this.#hasWarnedOfVersion || !isOlder(version, TESTED_SERVER_VERSION)) return
     this.#hasWarnedOfVersion = true
-    this.#logger.warn({ log: this.name, version, error: advice }, 'nats-server is older than the supported version')
+    const error = new WalError('WAL_UNSUPPORTED_VERSION', `This server has version ${version}. ${advice}.`)
+    this.#logger.warn({ log: this.name, version, error }, 'nats-server is older than the supported version')
   }
 
   /**
