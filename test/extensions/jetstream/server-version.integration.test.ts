@@ -29,7 +29,9 @@ it.for([TESTED, '2.100.0', '3.0.0-RC.1'])('does not warn of nats-server %s', asy
 })
 
 it.for(['2.12.0', '2.12.15', '2.15.2'])('warns once for each open of nats-server %s', async version => {
-  const warning = [{ version, error: expect.stringContaining(TESTED) }, expect.anything()]
+  // The command's logger prints the field `error` only if it is an Error.
+  const error = expect.objectContaining({ message: expect.stringMatching(`${version}.*${TESTED}`) })
+  const warning = [{ version, error }, expect.anything()]
   expect(await warningsOn(version)).toMatchObject([warning, warning])
 })
 
