@@ -53,9 +53,11 @@ export class ChunkLimit {
 
   /** A chunk of `size` was split. A timeout starts no search, because calls that just meet it would often miss it. */
   failed(size: number, hasTimedOut: boolean): void {
+    // A part that fails right after its chunk may have an entry at fault, which only halving finds quickly.
+    const hasWorked = this.#successes > 0
     this.#successes = 0
     const isProbe = this.#isProbe(size)
-    const isNearLimit = !isProbe && !hasTimedOut && size > this.#refused / 2 && size < this.#refused
+    const isNearLimit = hasWorked && !isProbe && !hasTimedOut && size > this.#refused / 2 && size < this.#refused
     this.#refused = isProbe && !hasTimedOut ? size : 0
     if (isNearLimit) this.#proven = Math.floor(size * STEP_BACK)
 
