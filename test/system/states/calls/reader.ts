@@ -9,7 +9,9 @@ import { type Calls, type Row, type Rows, startRows, together, waitsFor } from '
 
 type Reader = WalFollower<string>
 type Seen = { index: number; data: string }
-type Request = Pick<ReplayOptions, 'key' | 'keyPrefix' | 'reverse' | 'chunkMaxEntries'> & { from?: 'start' | 3 }
+type Request = Pick<ReplayOptions, 'key' | 'keyPrefix' | 'reverse' | 'chunkMaxEntries'> & {
+  from?: 'start' | 3 | { timestamp: 0 }
+}
 
 /** A follower shows only durable entries. */
 const levelOf = (scene: Scene, log: Reader) => (log === scene.wal ? scene.acknowledged : 'durable')
@@ -127,6 +129,7 @@ function cursors(isSlow: boolean) {
   return {
     replay: read(WAYS.entries, false),
     'replay from an index': read(WAYS.chunks, false, { from: 3 }),
+    'replay from a time': read(WAYS.entries, false, { from: { timestamp: 0 } }),
     'replay of a key': read(WAYS.entries, false, { key: 'a' }),
     'replay of a prefix': read(WAYS.entries, false, { keyPrefix: 'a' }),
     'replay in reverse': read(WAYS.entries, false, { reverse: true }),
