@@ -16,6 +16,7 @@ import { followJetStreamWal } from 'walrus-wal/jetstream'
 
 const COMPILED = resolve('build/cluster')
 const RECORDER = join(COMPILED, 'three-hosts/recorder.js')
+const CREATE_LOG = join(COMPILED, 'three-hosts/create-log.js')
 const STREAM = 'WAL_weather'
 
 function fail(message) {
@@ -179,10 +180,14 @@ async function kill(role, name) {
 
 // ---- The demonstration
 
+const creation = start('setup', process.execPath, [CREATE_LOG, 'weather', '--max-bytes', String(4 << 20), ...servers])
+const [exitCode] = await once(creation, 'exit')
+if (exitCode !== 0) fail('Could not create the log.')
+
 for (const name of ['host-1', 'host-2', 'host-3']) startHost(name)
 const connection = await connect({ servers, waitOnFirstConnect: true, maxReconnectAttempts: -1 })
 const { streams } = await jetstreamManager(connection, { checkAPI: false })
-const log = await followJetStreamWal(connection, 'weather', { encoding: json(), waitForLog: true })
+const log = await followJetStreamWal(connection, 'weather', { encoding: json() })
 
 console.log(`Piping ${readings.length} hourly temperatures of Seattle into a log that keeps 256 KiB.`)
 await record(6000)

@@ -1,4 +1,5 @@
 // Imports 20,000 flights into a log on three NATS servers. docs/guides/jetstream.md shows how to start them.
+// Create the log once, with `node ../three-hosts/create-log.ts flights`.
 import { pipeline } from 'node:stream/promises'
 import { connect } from '@nats-io/transport-node'
 import { json } from 'walrus-wal'
@@ -10,7 +11,11 @@ export async function importFlights(source: Iterable<Flight> | AsyncIterable<Fli
   const failover = { pingInterval: 1000, timeout: 2000, maxReconnectAttempts: -1, waitOnFirstConnect: true }
   const connection = await connect({ servers, ...failover })
   try {
-    await using wal = await openJetStreamWal(connection, 'flights', { encoding: json<Flight>(), durability: 'disk' })
+    await using wal = await openJetStreamWal(connection, 'flights', {
+      encoding: json<Flight>(),
+      createIfMissing: false,
+      durability: 'disk',
+    })
     // With a producer id, a second import skips what is already stored.
     const sink = wal.writable({ producer: { id: 'flights-2001' } })
     // If the leader is lost, the pipeline waits for the election and then continues without an error.

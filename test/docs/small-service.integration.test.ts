@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { EventSource } from 'eventsource'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import { guideOpening } from '../extensions/jetstream/guide-programs.js'
+import { createLog, guideOpening } from '../extensions/jetstream/guide-programs.js'
 import { startNodes } from '../extensions/jetstream/helpers.js'
 import { credentials, S3Server } from '../extensions/ship/s3-server.js'
 import { requireTools } from '../helpers/machine.js'
@@ -179,6 +179,7 @@ it('answers 503 while the archive is down, and continues on a new machine', asyn
 
 it('continues on a standby with three NATS servers', async () => {
   const servers = (await startNodes(3)).map(({ server }) => `127.0.0.1:${server.port}`)
+  await createLog(servers[0]!)
   const opening = guideOpening()
     .replace("import { json } from 'walrus-wal'", '')
     .replace('json()', 'json({ schema })')

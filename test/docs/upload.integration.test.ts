@@ -12,7 +12,7 @@ import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { followWal, json, openWal, type WalFollower } from 'walrus-wal'
 import { followJetStreamWal } from 'walrus-wal/jetstream'
 import { workingDirectory } from '../examples/harness.js'
-import { guideOpening } from '../extensions/jetstream/guide-programs.js'
+import { createLog, guideOpening } from '../extensions/jetstream/guide-programs.js'
 import { eventually, startNodes } from '../extensions/jetstream/helpers.js'
 import { freePort } from '../extensions/jetstream/server.js'
 import { requireTools } from '../helpers/machine.js'
@@ -139,6 +139,7 @@ it('stores each line once on one host, through kills of the server and the clien
 it('stores each line once on three hosts, through kills of the writer, the NATS leader and the client', async () => {
   const nodes = await startNodes(3)
   const { nc } = nodes[0]!
+  await createLog(`127.0.0.1:${nodes[0]!.server.port}`)
   const open = guideOpening()
     .replace("import { json } from 'walrus-wal'", '')
     .replace(/\b422([234])\b/g, (_, digit) => String(nodes[digit - 2]!.server.port))

@@ -17,6 +17,12 @@ it('stores each flight once through the loss of the leader, and a second run', a
   const { importFlights } = await importExample<typeof Example>(compiled, 'integrations/jetstream')
   const servers = cluster.rewriteAddresses('127.0.0.1:4222,127.0.0.1:4223,127.0.0.1:4224')
   const connection = await cluster.connect()
+  await expect(importFlights(flights, servers.split(','))).rejects.toMatchObject({ code: 'WAL_NOT_FOUND' })
+  const created = await runNodeInTempDir(
+    [join(compiled, 'three-hosts/create-log.js'), 'flights', ...servers.split(',')],
+    100_000,
+  )
+  expect(created.ended, created.output).toBe(0)
 
   async function follow() {
     const follower = await followJetStreamWal(connection, 'flights', { encoding: json() })

@@ -4,6 +4,7 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { openJetStreamWal } from '../../src/extensions/jetstream/index.js'
 import { json } from '../../src/index.js'
+import { createLog } from '../extensions/jetstream/guide-programs.js'
 import { eventually, startNodes, startServer } from '../extensions/jetstream/helpers.js'
 import { freePort, killProcess } from '../extensions/jetstream/server.js'
 import { CAN_STRIP_TYPES } from '../helpers/platform.js'
@@ -55,6 +56,7 @@ it.runIf(CAN_STRIP_TYPES)('answers /live and /totals as a standby, and takes upl
 
 it.runIf(CAN_STRIP_TYPES)('counts each upload once after kills of the writer and the NATS leader', async () => {
   const nodes = await startNodes(3)
+  await createLog(`127.0.0.1:${nodes[0]!.server.port}`)
   const hosts = await Promise.all(nodes.map(() => startHost(nodes.map(({ server }) => `127.0.0.1:${server.port}`))))
   async function uploadToWriter(key: string) {
     for (const host of hosts)

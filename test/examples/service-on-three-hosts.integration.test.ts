@@ -6,6 +6,7 @@ import { expect, it, onTestFinished, vi } from 'vitest'
 import { followJetStreamWal } from '../../src/extensions/jetstream/index.js'
 import { json } from '../../src/index.js'
 import { NatsCluster } from '../extensions/jetstream/cluster.js'
+import { createLogOn } from '../extensions/jetstream/guide-programs.js'
 import { freePort, killProcess } from '../extensions/jetstream/server.js'
 import { compileExamples } from './compile.js'
 
@@ -40,6 +41,7 @@ it('keeps every booking through a clean stop, and the loss of the owner together
   onTestFinished(() => cluster.remove())
   const script = join(await compileExamples('three-hosts'), 'event-sourced-service/service-on-three-hosts.js')
   const connection = await cluster.connect()
+  await createLogOn(cluster, 'customers')
   // The first host is the owner, because the others start after it is healthy.
   const first = await startHost(script, cluster)
   const others = await Promise.all([startHost(script, cluster), startHost(script, cluster)])

@@ -1,7 +1,9 @@
 import { type ChildProcess, spawn } from 'node:child_process'
 import { readFileSync } from 'node:fs'
-import { onTestFinished } from 'vitest'
+import { expect, onTestFinished } from 'vitest'
+import { runNode } from '../../helpers/process.js'
 import { fromRoot, projectRoot } from '../../helpers/project.js'
+import type { NatsCluster } from './cluster.js'
 import { killProcess } from './server.js'
 
 export const page = readFileSync(fromRoot('docs/guides/jetstream.md'), 'utf8')
@@ -20,8 +22,24 @@ export function guideOpening(): string {
   return extractProgram('Change how you open the log')
     .replace("'weather'", "'sales'")
     .replace('json({ schema })', 'json()')
-    .replaceAll(/^(import \{ z \}|const schema| {2}retention:| {2}maxBytes:).*\n/gm, '')
+    .replaceAll(/^(import \{ z \}|const schema| {2}retention:).*\n/gm, '')
     .concat(`${/`(wal\.once.*)`/.exec(page)![1]}\n`)
+}
+
+/** Runs the guide's step that creates a log, against a server that must accept connections. */
+export async function createLog(server: string, name = 'sales'): Promise<void> {
+  const code = extractProgram('Create the log').replace('127.0.0.1:4222', server).replace("'weather'", `'${name}'`)
+  const { ended, output } = await runNode(['--input-type=module', '--eval', code], {
+    cwd: projectRoot,
+    timeoutMs: 100_000,
+  })
+  expect(ended, output).toBe(0)
+}
+
+/** Like createLog(), once the cluster's first server is ready. */
+export async function createLogOn(cluster: NatsCluster, name?: string): Promise<void> {
+  await (await cluster.connect('n1')).close()
+  await createLog(cluster.rewriteAddresses('127.0.0.1:4222'), name)
 }
 
 /** A child process that is killed when the test ends. */

@@ -7,7 +7,7 @@ import { json } from '../../../src/index.js'
 import { assertBuildIsFresh } from '../../helpers/project.js'
 import { IS_SOAK } from '../../helpers/tier.js'
 import { NatsCluster } from './cluster.js'
-import { extractProgram, guideOpening, Program } from './guide-programs.js'
+import { createLogOn, extractProgram, guideOpening, Program } from './guide-programs.js'
 import { eventually } from './helpers.js'
 
 /** Starts a write every 50 ms, and prints each one that is acknowledged. */
@@ -38,6 +38,7 @@ describe.for(Object.entries(PROGRAMS))("the guide's program with %s", ([way, cod
   it.for(FAULTS)('keeps every acknowledged write after a %s', async fault => {
     const cluster = await NatsCluster.start()
     onTestFinished(() => cluster.remove())
+    await createLogOn(cluster)
     const hosts = [1, 2, 3].map(() => new Program(cluster.rewriteAddresses(code)))
     const findWriter = () => eventually(() => hosts.find(host => writesOf(host).at(-1)?.isWriter))
     await findWriter()
