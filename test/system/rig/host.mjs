@@ -1,11 +1,13 @@
 // A host of the rig, on the built package and with the settings of the guide. It follows the log with a warm view and a
 // reader. Once it is the writer, it also appends, and runs the view and a consumer. hosts.ts receives its reports.
+// With `isServed`, it is a host of serveJetStreamWal() instead. Every host then appends and queries through call().
+import { EventEmitter, once } from 'node:events'
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises'
 import { crc32 } from 'node:zlib'
 import { connect } from '@nats-io/transport-node'
-import { firstValueFrom, lastValueFrom, retry, tap } from 'rxjs'
+import { firstValueFrom, fromEvent, lastValueFrom, retry, takeUntil, tap } from 'rxjs'
 import { json } from 'walrus-wal'
-import { followJetStreamWal, openJetStreamWal } from 'walrus-wal/jetstream'
+import { followJetStreamWal, openJetStreamWal, serveJetStreamWal } from 'walrus-wal/jetstream'
 import { scanLog } from 'walrus-wal/rxjs'
 
 const ROUND_MS = 150
@@ -13,7 +15,7 @@ const MAX_PENDING_APPENDS = 20
 /** Makes a snapshot take two messages. */
 const ballast = new Uint8Array(30_000)
 
-const { id, servers, revision, hasRemoteConsumer } = JSON.parse(process.argv[2])
+const { id, servers, revision, hasRemoteConsumer, isServed } = JSON.parse(process.argv[2])
 
 const REVISIONS = {
   1: {
@@ -59,11 +61,17 @@ async function fail(part, error) {
   process.exit(1)
 }
 
+function answer(requests) {
+  process.on('message', ({ type }) => requests[type]?.().catch(error => fail(type, error)))
+}
+
 function runView(states) {
-  return lastValueFrom(states.pipe(tap(state => reportState('state', state))))
+  return lastValueFrom(states.pipe(tap(state => reportState('state', state))), { defaultValue: undefined })
 }
 
 const options = { encoding: json(), durability: 'disk', logger: { debug() {}, info() {}, warn, error: warn } }
+const retention = { maxBytes: 250_000, holdForConsumers: ['chain', 'local', 'remote'] }
+const writerOptions = { ...options, retention, maxBytes: 16 << 20 }
 const failover = { pingInterval: 1000, timeout: 2000, maxReconnectAttempts: -1, waitOnFirstConnect: true }
 // The scenario chooses the first server.
 const connection = await connect({ servers, noRandomize: true, ...failover })
@@ -93,8 +101,7 @@ async function tail(follower) {
 }
 
 async function write() {
-  const retention = { maxBytes: 250_000, holdForConsumers: ['chain', 'local', 'remote'] }
-  const wal = await openJetStreamWal(connection, 'rig', { ...options, retention, maxBytes: 16 << 20 })
+  const wal = await openJetStreamWal(connection, 'rig', writerOptions)
   wal.once('fail', ({ error }) => fail('log', error))
   void report({ type: 'opened', lastIndex: wal.lastIndex })
 
@@ -104,7 +111,8 @@ async function write() {
     audit: () => audit(wal),
     close: () => close(wal),
   }
-  process.on('message', ({ type }) => requests[type]().catch(error => fail(type, error)))
+  answer(requests)
+  void report({ type: 'ready' })
   const consuming = wal.consumer('local').run(entries => reportRead('local', entries))
   await Promise.all([runView(states), consuming, keepAppending(wal)])
 }
@@ -135,6 +143,69 @@ async function keepAppending(wal) {
   }
 }
 
+async function serve() {
+  const rig = new EventEmitter()
+  let owner
+
+  const service = serveJetStreamWal(connection, 'rig', {
+    ...writerOptions,
+    async serve(wal) {
+      // Otherwise another host could report a newer entry first, and the oracle would miss it in this log.
+      await Promise.all([once(rig, 'noted'), report({ type: 'opened', lastIndex: wal.lastIndex })])
+      const states = scanLog(wal, 'chain', view)
+      owner = { wal, states }
+      return {
+        append: async entries => (isAppending ? (await wal.appendBatch(entries)).firstIndex : null),
+        query: async () => ({ ...(await firstValueFrom(states)), ballast: null }),
+      }
+    },
+    onOwner: (wal, signal) =>
+      Promise.all([
+        runView(owner.states.pipe(takeUntil(fromEvent(signal, 'abort')))),
+        wal.consumer('local').run(entries => reportRead('local', entries), { signal }),
+      ]).catch(async error => {
+        await report({ type: 'failed', part: 'onOwner', ...describe(error) })
+        throw error
+      }),
+  })
+
+  answer({
+    noted: async () => rig.emit('noted'),
+    query: () =>
+      service.call('query').then(
+        state => reportState('answer', state),
+        () => report({ type: 'unanswered' }),
+      ),
+    audit: () => audit(owner.wal),
+    close: () => close(service),
+  })
+  void report({ type: 'ready' })
+  await keepCalling(service)
+}
+
+/** One call at a time. A call that has failed may still run after the next one, so it ends its series of ids. */
+async function keepCalling(service) {
+  let series = 0
+  let count = 0
+
+  for (let round = 0; !isClosing; round++) {
+    const [entries, bytes] = round % 10 === 0 ? [3, 9000] : [1, 100]
+    const ids = Array.from({ length: entries }, () => `${id}/${series}:${++count}`)
+    try {
+      const firstIndex = await service.call(
+        'append',
+        ids.map(id => ({ id, pad: 'x'.repeat(bytes) })),
+      )
+      if (firstIndex === null) return // The owner has begun its audit.
+      await report({ type: 'acknowledged', firstIndex, ids })
+    } catch (error) {
+      series++
+      await report({ type: 'rejected', ids, ...describe(error) })
+    }
+    await sleep(ROUND_MS)
+  }
+}
+
 /** Stops appending, and reads the whole log. */
 async function audit(wal) {
   isAppending = false
@@ -146,13 +217,14 @@ async function audit(wal) {
   await report({ type: 'audited', ok, firstIndex, lastIndex })
 }
 
-async function close(wal) {
+async function close(log) {
   isClosing = true
-  isAppending = false
-  await wal.close().finally(() => process.exit(0))
+  if (!isServed) isAppending = false // An owner that closes must still run the calls that it has accepted.
+  await log.close().finally(() => process.exit(0))
 }
 
 process.on('disconnect', () => process.exit(0))
 setInterval(() => report({ type: 'connected', server: connection.info?.server_name }), 500)
 follow().catch(error => fail('follower', error))
-write().catch(error => fail('writer', error))
+const run = isServed ? serve : write
+run().catch(error => fail('writer', error))

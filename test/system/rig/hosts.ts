@@ -14,6 +14,7 @@ const LOSS_WARNING = /^NATS has lost|includes entries that are not in the log|^t
 type Audit = { ok: boolean; firstIndex: number; lastIndex: number }
 type Report =
   | { type: 'opened'; lastIndex: number }
+  | { type: 'ready' | 'unanswered' }
   | { type: 'connected'; server?: string }
   | { type: 'acknowledged'; firstIndex: number; ids: string[] }
   | ({ type: 'rejected'; ids: string[] } & Failure)
@@ -22,6 +23,11 @@ type Report =
   | ({ type: 'audited' } & Audit)
   | { type: 'warning'; text: string; detail?: string }
   | ({ type: 'failed'; part: string } & Failure)
+
+export interface HostSettings {
+  /** Runs serveJetStreamWal() on each host, instead of a writer and a standby. */
+  isServed?: boolean
+}
 
 /** One process of host.mjs. */
 export interface Host {
@@ -49,6 +55,7 @@ export class Hosts {
   mayReportLoss = false
   writer: Host | undefined
   readonly #oracle: Oracle
+  readonly #settings: HostSettings
   readonly #running = new Map<string, Host>()
   #startCount = 0
   #isSupervised = true
@@ -57,7 +64,8 @@ export class Hosts {
   /** What has been printed since the last fault began. */
   readonly #said = new Set<string>()
 
-  constructor(oracle: Oracle) {
+  constructor(oracle: Oracle, settings: HostSettings) {
+    this.#settings = settings
     this.#oracle = oracle
   }
 
@@ -69,7 +77,8 @@ export class Hosts {
     const id = `${machine}.${++this.#startCount}`
     const revision = this.revisions.get(machine)!
     const servers = this.servers.map(server => `${addressOf(server)}:4222`)
-    const config = JSON.stringify({ id, servers, revision, hasRemoteConsumer: machine === 'h2' })
+    const { isServed } = this.#settings
+    const config = JSON.stringify({ id, servers, revision, isServed, hasRemoteConsumer: machine === 'h2' })
     const child = spawn('ip', ['netns', 'exec', machine, process.execPath, PROGRAM, config], {
       stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
     })
@@ -94,7 +103,7 @@ export class Hosts {
     await this.restart()
   }
 
-  send(host: Host, type: 'query' | 'audit' | 'close'): void {
+  send(host: Host, type: 'noted' | 'query' | 'audit' | 'close'): void {
     host.child.send({ type }, () => {}) // The host may have been killed.
   }
 
@@ -125,7 +134,13 @@ export class Hosts {
         say(`  ${host.id} (revision ${host.revision}) is the writer at ${report.lastIndex}`)
         oracle.onOpened(report.lastIndex, host.id)
         this.writer = host
+        this.send(host, 'noted')
+        break
+      case 'ready':
         this.#query(host)
+        break
+      case 'unanswered':
+        setTimeout(() => this.#query(host), QUERY_INTERVAL_MS)
         break
       case 'connected':
         host.server = report.server

@@ -1,6 +1,7 @@
 // Usage: npm run soak -- rig [--jobs 2] [scenario ...]
 // Attacks a log, its consumers and its view on three real NATS servers, and judges them with an oracle. Without a name,
 // it runs every scenario and both controls. It needs Linux, root, and scripts/install-test-tools.sh --soak.
+// To run it on the next release of NATS, set NATS_SERVER=nats-server-next.
 //
 // Each scenario has its own network, mounts and processes, and one with `hasDisks` takes three loop devices.
 // What happened is in build/rig/logs/<scenario>, beside the logs of the servers.

@@ -18,6 +18,12 @@ export interface Failure {
 /** The alarms that show, without the library's help, that an acknowledged entry is gone. */
 export const LOSS_ALARMS = ['an index has two entries', 'a new writer lacks acknowledged entries']
 
+/**
+ * The errors after which an entry is not stored. See "Failover and takeover" in docs/reference/jetstream.md, and for call(),
+ * "Errors" in docs/guides/several-processes.md.
+ */
+const REFUSALS = ['WAL_NO_SPACE', 'WAL_IO', 'WAL_TIMEOUT', 'WAL_OVERLOADED']
+
 /** Each entry has a unique id, `<host>:<number>`, and a host appends its entries in the order of their numbers. */
 export class Oracle {
   readonly alarms = new Set<string>()
@@ -51,9 +57,8 @@ export class Oracle {
     this.counts.acknowledged += ids.length
   }
 
-  /** "Failover and takeover" in docs/reference/jetstream.md lists the errors after which an entry is not stored. */
   onRejected(ids: string[], { code, fenced }: Failure): void {
-    const isRefused = fenced || code === 'WAL_NO_SPACE' || code === 'WAL_IO'
+    const isRefused = fenced || REFUSALS.includes(code!)
     this.counts[isRefused ? 'refused' : 'unknown'] += ids.length
     if (!isRefused) return
     for (const id of ids) {

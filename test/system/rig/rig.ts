@@ -1,4 +1,5 @@
-import { type Host, Hosts } from './hosts.js'
+import { Commands } from './commands.js'
+import { type Host, type HostSettings, Hosts } from './hosts.js'
 import { HOSTS, Network } from './machines.js'
 import { Oracle } from './oracle.js'
 import { type ServerSettings, Servers, STREAMS } from './servers.js'
@@ -11,10 +12,12 @@ const PROGRESS_ENTRIES = 15
 export class Rig {
   readonly network = new Network()
   readonly oracle = new Oracle()
-  readonly hosts = new Hosts(this.oracle)
+  readonly commands = new Commands(this.oracle)
+  readonly hosts: Hosts
   readonly servers: Servers
 
-  constructor(settings: ServerSettings, logDirectory: string) {
+  constructor(settings: ServerSettings & HostSettings, logDirectory: string) {
+    this.hosts = new Hosts(this.oracle, settings)
     this.servers = new Servers(settings, logDirectory)
   }
 

@@ -1,11 +1,13 @@
 import { readdirSync, statSync, truncateSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { OPERATOR, urlOf } from './commands.js'
+import type { Host, HostSettings } from './hosts.js'
 import { HOSTS } from './machines.js'
 import type { Rig } from './rig.js'
 import { CHECKPOINTS, LOG, type ServerSettings, SNAPSHOTS, STREAMS } from './servers.js'
 import { say, until } from './waiting.js'
 
-export interface Scenario extends ServerSettings {
+export interface Scenario extends ServerSettings, HostSettings {
   /** A control makes NATS lose acknowledged entries, and passes only if the oracle notices. */
   isControl?: boolean
   run(rig: Rig): Promise<void>
@@ -13,6 +15,11 @@ export interface Scenario extends ServerSettings {
 
 /** Long enough for an election, a takeover, and the move of a connection to another server. */
 const PARTITION_MS = 16_000
+
+/** scripts/install-test-tools.sh --soak installs it beside nats-server. */
+const NEXT_RELEASE = 'nats-server-next'
+/** See "Stale reads" in docs/reference/jetstream.md. */
+const STALE_AFTER_ELECTION_MS = 3000
 
 /** `drop` gets the server that leads everything, and the machine of the writer. */
 type Partition = (leader: string, writer: string) => void
@@ -83,22 +90,22 @@ async function damageFiles(rig: Rig, streams: string[]): Promise<void> {
   })
 }
 
-export const SCENARIOS: Record<string, Scenario> = {
-  /** Unlike a killed process, a machine that is cut off keeps running. The others must continue without it. */
-  partitions: {
-    async run(rig) {
-      const { network, servers } = rig
-      const writes = () => rig.writes()
-      await partition(rig, 'the writer is cut off', (_, writer) => network.isolate([writer]), writes)
-      await partition(rig, 'the leader is cut off', leader => network.isolate([leader]), writes)
+/** Unlike a killed process, a machine that is cut off keeps running. The others must continue without it. */
+async function cutOffMachines(rig: Rig): Promise<void> {
+  const { network, servers } = rig
+  const writes = () => rig.writes()
+  await partition(rig, 'the writer is cut off', (_, writer) => network.isolate([writer]), writes)
+  await partition(rig, 'the leader is cut off', leader => network.isolate([leader]), writes)
 
-      // The worst case: the writer is connected to the leader, and both still answer each other.
-      await rig.gatherLeaders((await rig.progress()).server)
-      await partition(rig, 'both are cut off together', (leader, writer) => network.isolate([leader, writer]), writes)
-      const cutOneRoute = (leader: string) => network.cut([leader], servers.others(leader).slice(0, 1))
-      await partition(rig, 'the leader and one follower are cut apart', cutOneRoute)
-    },
-  },
+  // The worst case: the writer is connected to the leader, and both still answer each other.
+  await rig.gatherLeaders((await rig.progress()).server)
+  await partition(rig, 'both are cut off together', (leader, writer) => network.isolate([leader, writer]), writes)
+  const cutOneRoute = (leader: string) => network.cut([leader], servers.others(leader).slice(0, 1))
+  await partition(rig, 'the leader and one follower are cut apart', cutOneRoute)
+}
+
+export const SCENARIOS: Record<string, Scenario> = {
+  partitions: { run: cutOffMachines },
 
   minority: {
     async run(rig) {
@@ -158,6 +165,126 @@ export const SCENARIOS: Record<string, Scenario> = {
           rig.servers.start(server)
         })
       }
+    },
+  },
+
+  /** Each server leads before and after its upgrade, and is then cut off, so both releases meet in elections. */
+  upgrade: {
+    program: 'nats-server',
+    async run(rig) {
+      const { network, servers } = rig
+      for (const server of servers.names) {
+        await rig.gatherLeaders(server)
+        const before = await servers.version(server)
+        await rig.fault(`the leader ${server} is upgraded from ${before}`, async () => {
+          await servers.stop([server], 'SIGUSR2')
+          servers.programs.set(server, NEXT_RELEASE)
+          servers.start(server)
+        })
+        const after = await servers.version(server)
+        if (after === before) throw new Error(`${NEXT_RELEASE} has the same version as nats-server`)
+
+        await rig.gatherLeaders(server)
+        await partition(
+          rig,
+          `${server} has ${after}, and is cut off`,
+          leader => network.isolate([leader]),
+          () => rig.writes(),
+        )
+      }
+    },
+  },
+
+  'served-partitions': { isServed: true, run: cutOffMachines },
+
+  'served-owners': {
+    isServed: true,
+    hasDisks: true,
+    async run(rig) {
+      const { network, servers, hosts } = rig
+      const harmOwner = async (name: string, harm: (owner: Host) => unknown) => {
+        const owner = await rig.progress()
+        await rig.fault(name, () => harm(owner))
+      }
+      await harmOwner('the owner closes', owner => {
+        hosts.send(owner, 'close')
+        return owner.exited
+      })
+      await harmOwner('the owner is killed', ({ machine }) => hosts.restart([machine]))
+      await harmOwner('the owner freezes, and wakes up after a takeover', async ({ child }) => {
+        child.kill('SIGSTOP')
+        await rig.writes()
+        child.kill('SIGCONT')
+      })
+
+      await partition(rig, 'the owner hears nothing', (_, owner) => network.dropOneWay(servers.names, [owner]))
+      await partition(rig, 'nobody hears the owner', (_, owner) => network.dropOneWay([owner], servers.names))
+      const cutOwner: Partition = (_, owner) => network.isolate([owner])
+      await flap(rig, 'the owner flaps', cutOwner, { downMs: 5500, upMs: 1500, rounds: 3 })
+      await rig.fault('all servers lose power', async () => {
+        await servers.cutPower(servers.names)
+        servers.start(...servers.names)
+      })
+    },
+  },
+
+  /** A command must work if it reaches a majority. Otherwise it may fail, but it must end, and never give a stale answer. */
+  commands: {
+    async run(rig) {
+      const { network, servers, commands, oracle } = rig
+      const demand = <T>(what: string, result: T) => {
+        if (!result) oracle.alarm('a command fails although it reaches a majority', what)
+        return result
+      }
+      const everyServer = urlOf(servers.names)
+      const backup = demand('backup', await commands.backUp(everyServer))!
+
+      const leader = await rig.gatherLeaders()
+      const majority = urlOf(servers.others(leader))
+      const restored = urlOf(servers.names, 'restored')
+      let isRestored = false
+      await rig.fault(`the leader ${leader} loses its peers, and keeps its clients`, async () => {
+        const interrupted = commands.backUp(urlOf([leader]))
+        await sleep(1000 * Math.random())
+        network.cut([leader], servers.others(leader))
+        await rig.writes()
+        await rig.progress()
+        await sleep(STALE_AFTER_ELECTION_MS)
+
+        const onMinority = Promise.all([interrupted, commands.read(urlOf([leader])), commands.backUp(urlOf([leader]))])
+        demand('cat', await commands.read(majority))
+        demand('backup', await commands.backUp(majority))
+        await commands.expect(0, 'verify', majority)
+        await commands.expect(0, 'info', majority)
+        await commands.expect(0, 'consumers', 'seek', majority, 'remote', 'start')
+        isRestored = (await commands.run('restore', backup.directory, restored)).status === 0
+        await onMinority
+      })
+      if (!isRestored) await commands.expect(0, 'restore', backup.directory, restored)
+      demand('cat of the restored log', await commands.read(restored, backup.owed))
+
+      await rig.fault('both hosts are cut off', async () => {
+        network.isolate(HOSTS)
+        await commands.expect(3, 'info', everyServer)
+        demand('backup', await commands.backUp(everyServer))
+      })
+
+      await rig.fault('no server has a peer', async () => {
+        for (const server of servers.names) network.cut([server], servers.others(server))
+        await sleep(PARTITION_MS)
+        await Promise.all([
+          commands.expect(1, 'info', everyServer),
+          commands.expect(1, 'consumers', 'seek', everyServer, 'remote', 'start'),
+          commands.backUp(everyServer),
+        ])
+      })
+
+      await rig.fault('the command is cut off', async () => {
+        const running = commands.backUp(everyServer)
+        await sleep(1000 * Math.random())
+        network.isolate([OPERATOR])
+        await running
+      })
     },
   },
 

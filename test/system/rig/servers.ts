@@ -16,6 +16,8 @@ export interface ServerSettings {
   hasDisks?: boolean
   /** Leaves out `sync_interval: always`. */
   skipsFsync?: boolean
+  /** The servers' program. Default: the variable NATS_SERVER, or nats-server. */
+  program?: string
 }
 
 const NO_MESSAGE_FOUND = 10037
@@ -30,6 +32,8 @@ interface ApiResponse extends Partial<Pick<StreamInfo, 'config' | 'state' | 'clu
 export class Servers {
   /** The members of the cluster, whether or not they run. */
   names = ['n1', 'n2', 'n3']
+  /** Replaces the program of a server, from its next start on. */
+  readonly programs = new Map<string, string>()
   readonly #settings: ServerSettings
   readonly #logDirectory: string
   readonly #disks = new Map<string, Disk>()
@@ -57,8 +61,8 @@ export class Servers {
       const path = `${ROOT}/${name}.conf`
       writeFileSync(path, this.#config(name))
       const log = openSync(`${this.#logDirectory}/${name}.log`, 'a')
-      const command = [process.env['NATS_SERVER'] ?? 'nats-server', '-c', path]
-      const child = spawn('ip', ['netns', 'exec', name, ...command], { stdio: ['ignore', log, log] })
+      const program = this.programs.get(name) ?? this.#settings.program ?? process.env['NATS_SERVER'] ?? 'nats-server'
+      const child = spawn('ip', ['netns', 'exec', name, program, '-c', path], { stdio: ['ignore', log, log] })
       const exited = once(child, 'exit').then(([code]) => code && say(`  ${name} has exited with ${code}`))
       this.#processes.set(name, { child, exited })
     }
@@ -123,6 +127,15 @@ export class Servers {
       this.#connections.get(user) ?? connect({ servers, user, pass: user, reconnectTimeWait: 200, ...failover })
     this.#connections.set(user, connection)
     return connection
+  }
+
+  async version(name: string): Promise<string> {
+    const connection = await until(`${name} to listen`, () =>
+      connect({ servers: `${addressOf(name)}:4222` }).catch(() => undefined),
+    )
+    const { version } = connection.info!
+    await connection.close()
+    return version
   }
 
   leader(stream: string = LOG): Promise<string> {
