@@ -9,8 +9,8 @@ import { say } from './waiting.js'
 export const OPERATOR = 'n4'
 
 const PROGRAM = 'dist/cli/walrus.cjs'
-/** A command gives up on NATS after 30 s for each step. This only turns a hang into a failure. */
-const TIMEOUT_MS = 150_000
+/** A command gives up on NATS after 30 s, and the kernel on a connection only after 127 s. */
+const TIMEOUT_MS = 120_000
 
 interface Outcome {
   status: number
