@@ -6,10 +6,11 @@ import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { followJetStreamWal } from '../../../src/extensions/jetstream/index.js'
 import { health } from '../../../src/index.js'
 import { useWorkingDirectory, walrus } from '../../cli/in-process.js'
+import { fakeLogger } from '../../helpers/fake-logger.js'
 import { assertBuildIsFresh } from '../../helpers/project.js'
 import { walError } from '../../helpers/waiting.js'
 import { NatsCluster } from './cluster.js'
-import { intercept, REFUSED } from './connections.js'
+import { intercept, jsonResponse, REFUSED } from './connections.js'
 import { createLogOn, extractProgram, guideOpening, Program } from './guide-programs.js'
 import { eventually, logStreamConfig, openWriter, startServer } from './helpers.js'
 import { serviceFixture } from './service-fixture.js'
@@ -68,6 +69,27 @@ it.for(Object.entries(HOSTS))(
     expect(log.lastIndex).toBe(2)
   },
 )
+
+it('fails an idle writer whose stream is gone, but not after a single "not found"', async () => {
+  const { nc } = await startServer()
+  let isNextMissing = false
+  const connection = intercept(nc, async (subject, send) => {
+    if (!isNextMissing || !subject.includes('.STREAM.INFO.')) return send()
+    isNextMissing = false
+    return jsonResponse({ error: { code: 404, err_code: 10059, description: 'stream not found' } })
+  })
+  const wal = await openWriter(connection, 'sales', { reconnectGraceMs: 400, logger: fakeLogger().logger })
+  for (let round = 0; round < 3; round++) {
+    isNextMissing = true
+    await eventually(() => !isNextMissing)
+    await wal.catchUp()
+  }
+  expect(wal.status).toBe('open')
+
+  await (await jetstreamManager(nc)).streams.delete('WAL_sales')
+  await eventually(() => wal.status === 'failed')
+  await walError(wal.append('late'), 'WAL_NOT_FOUND')
+})
 
 // A restore creates the stream before it claims the log, and a supervisor may restart a host in between.
 it('does not start a log in an empty stream with createIfMissing: false', async () => {
