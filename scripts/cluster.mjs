@@ -180,7 +180,7 @@ async function kill(role, name) {
 
 // ---- The demonstration
 
-const creation = start('setup', process.execPath, [CREATE_LOG, 'weather', '--max-bytes', String(4 << 20), ...servers])
+const creation = start('setup', process.execPath, [CREATE_LOG, 'weather', '--max-mib', '4', ...servers])
 const [exitCode] = await once(creation, 'exit')
 if (exitCode !== 0) fail('Could not create the log.')
 
