@@ -5,6 +5,8 @@
 // - A hold moves only to a durable snapshot, and the log keeps what the snapshots need.
 // - A view fails only for a cause that has occurred, and leaves no timer behind.
 // - Once the faults end, each view catches up and saves, and a full log resumes without waiting for the interval.
+// - After close(), a snapshot has every entry that a subscriber has seen. A view that cannot save says so.
+// - A fast source causes a save after 50,000 entries, and not before.
 // - A full disk postpones a save, and truncateBefore() never passes what a view has not saved.
 // - A backup and an archive restore each view exactly, or name it as lost. See copies.ts.
 // - A migration converts each state once, and needs no deleted entry. The old code finds its last snapshot for as long as
@@ -44,6 +46,8 @@ const PATIENCE_MS = 2 * MINUTE
 const SETTLE_MS = SECOND
 /** By default, a view waits this long for each 100 kB of its state, and no less. */
 const SAVE_STEP_MS = 10 * SECOND
+/** By default, a view of up to 10 MB also saves after this many entries. */
+const MAX_UNSAVED_ENTRIES = 50_000
 
 export const scan: Application<Plan> = {
   weight: 2,
@@ -110,6 +114,8 @@ class Program {
     switch (action.do) {
       case 'append':
         return this.#startWriting(() => this.#append(action))
+      case 'flood':
+        return this.#flood(this.#view(action.view), action.entries, action.clockStepMs)
       case 'deleteKey':
         return this.#startWriting(() => this.#deleteKey(action.key))
       case 'rotate':
@@ -216,6 +222,7 @@ class Program {
     for (const view of this.#views) view.expectedErrors.add('WAL_CLOSED')
     // close() rejects if the log has failed, or a full disk has kept it from storing something.
     await Promise.allSettled([this.#wal.close(), this.#follower?.close()])
+    for (const view of this.#views) view.checkLastSave()
     await this.#until('shipper-ends', () => !this.#archive?.isShipping)
     await this.#until('subscriptions-end', () => !this.#views.some(view => view.hasSubscribers))
   }
@@ -344,6 +351,24 @@ class Program {
       await sleep(SETTLE_MS / 2)
     }
     if (mustWait && clock.now < dueAt - SETTLE_MS) this.#run.alarm('scan:saves-too-often')
+  }
+
+  /** Appends faster than the interval can keep up with, and steps the wall clock meanwhile. */
+  async #flood(view: View, entries: number, clockStepMs = 0): Promise<void> {
+    await this.#heal()
+    const [startedAt, savedIndexes] = [clock.now, new Set([view.releasedIndex])]
+    clock.skewMs += clockStepMs
+    for (let count = 0; count < entries; count += 500) {
+      await this.#append({ batches: 1, entries: 500, bytes: 0 })
+      await sleep(POLL_MS)
+      if (view.releasedIndex > 0) savedIndexes.add(view.releasedIndex)
+    }
+    await sleep(SETTLE_MS)
+
+    const unsaved = this.#history.last.index - view.releasedIndex
+    if (unsaved >= MAX_UNSAVED_ENTRIES) this.#run.alarm('scan:replay-unbounded', `${unsaved} entries`)
+    const allowed = Math.ceil(entries / MAX_UNSAVED_ENTRIES) + Math.ceil((clock.now - startedAt) / SAVE_STEP_MS)
+    if (savedIndexes.size - 1 > allowed) this.#run.alarm('scan:saves-too-often', `${savedIndexes.size - 1} saves`)
   }
 
   /** A full or closing log refuses it. */

@@ -48,6 +48,7 @@ export interface Appends {
 
 export type Action =
   | ({ do: 'append' } & Appends)
+  | { do: 'flood'; view: string; entries: number; clockStepMs?: number | undefined }
   | { do: 'deleteKey'; key: Key }
   | { do: 'subscribe'; view: string; style: Style }
   | { do: 'unsubscribe' | 'failEvolve' | 'failSave'; view: string; count: number }
@@ -81,6 +82,7 @@ export const REQUIRED = [
 ]
 
 export function generate(random: Random): Plan {
+  if (random.chance(0.04)) return generateFlood(random)
   const views = [generateView(random, 'first'), generateView(random, 'second')]
   // A follower does not see that the log is full, so its view must save often.
   if (random.chance(0.4)) views.push({ ...generateView(random, 'remote'), isOnFollower: true, saveIntervalMs: 20 })
@@ -108,6 +110,23 @@ export function generate(random: Random): Plan {
         : generateAction(random, random.pick(...views), maxLargeEntries)),
     })),
   }
+}
+
+/** So many entries make every other step slow, so this plan has few of those. */
+function generateFlood(random: Random): Plan {
+  const view: ViewPlan = {
+    ...generateView(random, 'first'),
+    saveIntervalMs: undefined,
+    evolveMs: random.maybe(0.5, 0.02),
+  }
+  const otherSteps = () => Array.from({ length: 4 }, () => generateAction(random, view, 60))
+  const flood: Action = {
+    do: 'flood',
+    view: view.name,
+    entries: 52_000 + random.below(10_000),
+    clockStepMs: random.maybe(0.5, -60 * MINUTE, 60 * MINUTE),
+  }
+  return { diskLatencyMs: random.maybe(0.8, 0.05), views: [view], steps: [...otherSteps(), flood, ...otherSteps()] }
 }
 
 function generateView(random: Random, name: string): ViewPlan {
