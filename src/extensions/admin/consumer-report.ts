@@ -93,7 +93,7 @@ export function assertCanSeek({ name, isProjection }: Pick<ConsumerInfo, 'name' 
   const view = viewOfHold(name)
   if (view !== undefined) throw new WalError('WAL_UNSUPPORTED', viewAdviceForFiles(view))
   if (!isProjection) return
-  const message = `'${name}' belongs to project() or a read model, whose position is in its database, so a seek would skip nothing. Nothing was changed. See ${STUCK_VIEW}`
+  const message = `'${name}' belongs to a projection, whose position is in its database, so a seek would skip nothing. Nothing was changed. See ${STUCK_VIEW}`
   throw new WalError('WAL_UNSUPPORTED', message)
 }
 
