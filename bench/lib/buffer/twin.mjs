@@ -16,10 +16,7 @@ let onCaughtUp
 async function deliver(readings) {
   const db = await pool.connect()
   await db.query("BEGIN; SET LOCAL statement_timeout = '50s'; SET LOCAL idle_in_transaction_session_timeout = '30s'")
-  await db.query("UPDATE positions SET position = $2 WHERE name = 'readings' AND position IS NOT DISTINCT FROM $1", [
-    deliveredId === 0 ? null : deliveredId,
-    deliveredId + readings.length,
-  ])
+  await db.query('UPDATE outbox_progress SET id = $2 WHERE id = $1', [deliveredId, deliveredId + readings.length])
   await db.query('INSERT INTO readings (sensor, celsius) SELECT * FROM unnest($1::text[], $2::float8[])', [
     readings.map(({ sensor }) => sensor),
     readings.map(({ celsius }) => celsius),
