@@ -87,7 +87,7 @@ export async function startPostgres(primary?: PostgresServer): Promise<PostgresS
 }
 
 /** Starts a pooler that gives each transaction any of the server's connections. */
-export async function startPgBouncer(server: PostgresServer): Promise<{ url: string; stop(): Promise<void> }> {
+export async function startPgBouncer(server: { url: string }): Promise<{ url: string; stop(): Promise<void> }> {
   requireTools('pgbouncer')
   const directory = serverDirectory('pgbouncer')
   const settings = [
