@@ -1,0 +1,138 @@
+// While a sink fails, the retries of a concurrent run do not grow with the backlog, and failing keys starve no others.
+
+import { describe, expect, it } from 'vitest'
+import type { RunOptions } from '../../src/core/types/consumers.js'
+import type { Entry } from '../../src/core/types/entries.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+import { turns, until } from '../helpers/waiting.js'
+import { filled } from './fixtures.js'
+import { range } from './helpers.js'
+
+const CONCURRENCY = 8
+const STEP_MS = 25
+const noKey = () => undefined
+const ownKey = (index: number) => `key-${index}`
+
+interface Setup {
+  count: number
+  keyOf: (index: number) => string | undefined
+  accepts: (index: number, now: number) => boolean
+  options?: RunOptions<string>
+}
+
+/** Resolves once the run has done all that it can without the clock. */
+async function start({ count, keyOf, accepts, options }: Setup) {
+  const clock = new ManualClock()
+  const wal = await filled(0, { clock })
+  await wal.appendEntries(range(1, count).map(index => ({ key: keyOf(index), data: 'e' })))
+
+  const stored: number[] = []
+  const refused: number[] = []
+  function send([entry]: readonly Entry<string>[]) {
+    const { index } = entry!
+    if (accepts(index, clock.monotonic())) return void stored.push(index)
+    refused.push(index)
+    throw new Error('HTTP 503')
+  }
+  async function settle() {
+    for (let calls = -1; calls < stored.length + refused.length; await turns(3)) calls = stored.length + refused.length
+  }
+  async function pass(durationMs: number) {
+    for (let elapsedMs = 0; elapsedMs < durationMs; elapsedMs += STEP_MS) {
+      clock.advance(STEP_MS)
+      await settle()
+    }
+  }
+
+  const consumer = wal.consumer('api')
+  void consumer.run(send, { concurrency: CONCURRENCY, onError: 'retry', ...options })
+  await until(() => stored.length + refused.length > 0)
+  await settle()
+  return { wal, clock, consumer, stored, refused, pass }
+}
+
+describe.each([100, 1000])('a sink that is down, with a backlog of %i', count => {
+  it('gets 40 calls a second if the entries have no key', async () => {
+    const { refused, pass } = await start({ count, keyOf: noKey, accepts: () => false })
+    await pass(2000)
+    expect(refused.length).toBe(CONCURRENCY + 80)
+  })
+
+  it('gets one call for each key, and then 40 retries a second', async () => {
+    const { refused, pass } = await start({ count, keyOf: ownKey, accepts: () => false })
+    await until(() => refused.length === count)
+    await pass(100)
+    expect(refused.length).toBe(count + CONCURRENCY)
+    await pass(2000)
+    expect(refused.length).toBe(count + CONCURRENCY + 80)
+  })
+})
+
+it('gets no more retries because entries expire', async () => {
+  const { wal, clock, refused, pass } = await start({
+    count: 100,
+    keyOf: ownKey,
+    accepts: () => false,
+    options: { maxAgeMs: 60_000 },
+  })
+  await pass(200)
+  const before = refused.length
+  await wal.appendEntries(range(1, 50).map(n => ({ key: `old-${n}`, data: 'e', timestamp: clock.now() - 60_001 })))
+  await pass(100)
+  expect(refused.length).toBe(before + 4)
+})
+
+it('uses a rate limit that allows no burst, with at most two refusals for each entry', async () => {
+  let lastAt = -Infinity
+  function accepts(_: number, now: number) {
+    if (now - lastAt < STEP_MS) return false
+    lastAt = now
+    return true
+  }
+  const { stored, refused, pass } = await start({ count: 1000, keyOf: noKey, accepts })
+  await pass(2000)
+  expect(stored.length).toBe(81)
+  expect(refused.length).toBeLessThanOrEqual(CONCURRENCY + stored.length + 80)
+})
+
+describe('while the clock stands still', () => {
+  it('healthy keys pass failing ones whose retries have spent the budget', async () => {
+    const { wal, stored, pass } = await start({ count: 500, keyOf: ownKey, accepts: index => index > 500 })
+    await pass(200)
+    await wal.appendEntries(range(501, 600).map(index => ({ key: ownKey(index), data: 'e' })))
+    await until(() => stored.length === 100)
+  })
+
+  it('entries without a key go on if most calls succeed', async () => {
+    const { stored } = await start({ count: 1000, keyOf: noKey, accepts: index => index % 4 !== 0 })
+    await until(() => stored.length === 750)
+  })
+})
+
+it('delivers the entries without a key that follow more failing ones than there are slots', async () => {
+  const { stored, pass } = await start({ count: 60, keyOf: noKey, accepts: index => index > 40 })
+  await pass(2000)
+  expect(stored).toEqual(range(41, 60))
+})
+
+it('retries a new entry ahead of the keys that are down, and those in their order', async () => {
+  let failures = 0
+  const accepts = (index: number) => index === 501 && ++failures > 2
+  const { wal, stored, refused, pass } = await start({ count: 500, keyOf: ownKey, accepts })
+  await pass(200)
+  await wal.append('e', { key: 'brief' })
+  await until(() => failures === 1)
+  await pass(500)
+  expect(stored).toEqual([501])
+  expect(refused.slice(500).filter(index => index <= 10)).toEqual(range(1, 10))
+})
+
+it('ends with stop() while the budget is spent, and leaves the entries to the next run', async () => {
+  const { consumer } = await start({ count: 100, keyOf: noKey, accepts: () => false })
+  await consumer.stop()
+
+  const sent = new Set<number>()
+  void consumer.run(([entry]) => void sent.add(entry!.index), { concurrency: CONCURRENCY })
+  await consumer.waitForCaughtUp()
+  expect(sent.size).toBe(100)
+})
