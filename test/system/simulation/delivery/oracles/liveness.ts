@@ -1,6 +1,7 @@
 // Whatever can move does move: deliveries, appends, and every call of the API.
 import { allows, Excuses, tally } from '../../exceptions.js'
 import { after, clock, MINUTE, SECOND, since } from '../../time.js'
+import { Budget, REFUND_MS } from '../budget.js'
 import { type Call, type Consumer, FOLLOWER_POLL_MS, RERUN_DELAY_MS, type Work } from '../consumer.js'
 import type { Lane, Message } from '../model.js'
 import { describe, SAMPLE_INTERVAL_MS } from '../sample.js'
@@ -119,6 +120,14 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
   const mayBeRetry = (message: Message) => failing.has(ledger.laneOf(message)) || service.isUndecodable(message, 0)
   const retrying = new WeakSet<Work>()
   let retrySlotsFullAt = 0
+  const budget = new Budget()
+  const needsBudget = (message: Message) => consumer.isConcurrent && (message.key === undefined || mayBeRetry(message))
+  /** The time until which the budget can have left no slot for such an entry. */
+  let budgetSpentUntil = 0
+  function noteBudget(starting: number): void {
+    if (budget.spent > 0 && busy.size + starting + budget.spent >= concurrency)
+      budgetSpentUntil = Math.max(budgetSpentUntil, budget.restoredAt)
+  }
   let calledAt = -Infinity
   let resumeMs = readMs
 
@@ -140,6 +149,11 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
     wait(holdsAll ? undefined : work.lane, 0)
     const retries = [...busy].filter(other => retrying.has(other) || !('messages' in other))
     if (retries.length >= concurrency >> 1) retrySlotsFullAt = clock.now
+  })
+  consumer.on('reply', ({ messages }, { status }) => {
+    if (status === 200) budget.refund()
+    else if (messages.some(needsBudget)) budget.spend()
+    noteBudget(0)
   })
   consumer.on('reply', ({ lane }, { status }) => {
     if (status === 200) return void failing.delete(lane)
@@ -180,6 +194,7 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
       waits.get(undefined) ?? 0,
       failure ? policy.dueAfter(failure)[1] : 0,
       mayBeRetry(message) ? retrySlotsFullAt : 0,
+      needsBudget(message) ? budgetSpentUntil : 0,
     )
     // A filter can cause an empty call at any time, which forwardToHttp() does not show.
     return isRetry || isFull ? readyAt : Math.max(readyAt, (plan.filter ? readyAt : calledAt) + lingerMs)
@@ -198,12 +213,18 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
     const [first] = call.messages
     if (first !== undefined) check('call-is-late', first, dueAt(first))
     calledAt = clock.now
+    // The run reads no further while an entry without a key waits for its first call.
+    const wasFirst = first !== undefined && first.key === undefined && !failing.has(call.lane)
+    if (wasFirst && since(budgetSpentUntil) <= REFUND_MS) wait(undefined, 0)
+    noteBudget(1)
   })
 
   consumer.on('sample', ({ info, owed }) => {
     excuses.note({ keyLimit: mayBeAtKeyLimit(consumer, owed) })
     // health.ts checks that a run that says it has stopped does reject.
     if (!consumer.isRunning || busy.size > 0 || info?.state === 'stopped') return
+    const hasNewKeyless = owed.some(message => message.key === undefined && !failing.has(ledger.laneOf(message)))
+    if (hasNewKeyless && since(budgetSpentUntil) <= REFUND_MS) wait(undefined, 0)
     for (const message of owed) check('call-is-missing', message, dueAt(message))
 
     // Entries also expire during a backoff.
@@ -212,7 +233,7 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
       if (!decisions.includes('retry') || !ledger.owes(call.messages[0]!)) continue
       const ageMs = Date.now() - Math.max(...call.messages.map(({ options }) => options.timestamp))
       const expiredAt = Math.max(clock.now - ageMs + maxAgeMs, waits.get(call.lane) ?? 0, waits.get(undefined) ?? 0)
-      check('expiry-is-late', call.messages[0]!, Math.max(expiredAt, retrySlotsFullAt))
+      check('expiry-is-late', call.messages[0]!, Math.max(expiredAt, retrySlotsFullAt, budgetSpentUntil))
     }
   })
 }
