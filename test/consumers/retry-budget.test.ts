@@ -127,6 +127,30 @@ it('retries a new entry ahead of the keys that are down, and those in their orde
   expect(refused.slice(500).filter(index => index <= 10)).toEqual(range(1, 10))
 })
 
+it('retries a key with an old backlog ahead of the keys that are down', async () => {
+  let isUp = true
+  const keyOf = (index: number) => (index <= 2 ? 'busy' : ownKey(index))
+  const clock = new ManualClock()
+  const wal = await filled(0, { clock })
+  await wal.appendEntries(range(1, 500).map(index => ({ key: keyOf(index), data: 'e' })))
+  const stored: number[] = []
+  async function send([entry]: readonly Entry<string>[]) {
+    if (entry!.index === 1) await until(() => !isUp)
+    else if (entry!.index > 2 || !isUp) throw new Error('HTTP 503')
+    stored.push(entry!.index)
+  }
+  const retryingKeys = (count: number) => until(() => wal.consumers()[0]!.retryingKeys === count)
+  void wal.consumer('api').run(send, { concurrency: CONCURRENCY, onError: 'retry' })
+  await retryingKeys(498)
+
+  clock.advance(100)
+  isUp = false
+  await retryingKeys(499)
+  isUp = true
+  for (let step = 0; step < 8; step++, await turns(5)) clock.advance(STEP_MS)
+  expect(stored).toEqual([1, 2])
+})
+
 it('ends with stop() while the budget is spent, and leaves the entries to the next run', async () => {
   const { consumer } = await start({ count: 100, keyOf: noKey, accepts: () => false })
   await consumer.stop()
