@@ -103,6 +103,13 @@ describe('while the clock stands still', () => {
     await until(() => stored.length === 100)
   })
 
+  it('a healthy key passes entries without a key that wait for the budget', async () => {
+    const keyOf = (index: number) => (index > 600 ? 'healthy' : undefined)
+    const { stored, refused } = await start({ count: 601, keyOf, accepts: index => index > 600 })
+    await until(() => stored.length === 1)
+    expect(refused.length).toBeLessThanOrEqual(CONCURRENCY + 1)
+  })
+
   it('entries without a key go on if most calls succeed', async () => {
     const { stored } = await start({ count: 1000, keyOf: noKey, accepts: index => index % 4 !== 0 })
     await until(() => stored.length === 750)

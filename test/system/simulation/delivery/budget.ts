@@ -2,7 +2,7 @@
 import { clock } from '../time.js'
 
 /** 40 failed calls a second. */
-export const REFUND_MS = 25
+const REFUND_MS = 25
 
 /** Counts the failures that neither a success nor time has made up for. */
 export class Budget {

@@ -1,7 +1,7 @@
 // Whatever can move does move: deliveries, appends, and every call of the API.
 import { allows, Excuses, tally } from '../../exceptions.js'
 import { after, clock, MINUTE, SECOND, since } from '../../time.js'
-import { Budget, REFUND_MS } from '../budget.js'
+import { Budget } from '../budget.js'
 import { type Call, type Consumer, FOLLOWER_POLL_MS, RERUN_DELAY_MS, type Work } from '../consumer.js'
 import type { Lane, Message } from '../model.js'
 import { describe, SAMPLE_INTERVAL_MS } from '../sample.js'
@@ -213,9 +213,6 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
     const [first] = call.messages
     if (first !== undefined) check('call-is-late', first, dueAt(first))
     calledAt = clock.now
-    // The run reads no further while an entry without a key waits for its first call.
-    const wasFirst = first !== undefined && first.key === undefined && !failing.has(call.lane)
-    if (wasFirst && since(budgetSpentUntil) <= REFUND_MS) wait(undefined, 0)
     noteBudget(1)
   })
 
@@ -223,8 +220,6 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
     excuses.note({ keyLimit: mayBeAtKeyLimit(consumer, owed) })
     // health.ts checks that a run that says it has stopped does reject.
     if (!consumer.isRunning || busy.size > 0 || info?.state === 'stopped') return
-    const hasNewKeyless = owed.some(message => message.key === undefined && !failing.has(ledger.laneOf(message)))
-    if (hasNewKeyless && since(budgetSpentUntil) <= REFUND_MS) wait(undefined, 0)
     for (const message of owed) check('call-is-missing', message, dueAt(message))
 
     // Entries also expire during a backoff.
