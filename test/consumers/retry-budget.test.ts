@@ -122,7 +122,7 @@ it('delivers the entries without a key that follow more failing ones than there 
   expect(stored).toEqual(range(41, 60))
 })
 
-it('retries a new entry ahead of the keys that are down, and those in their order', async () => {
+it('retries a brief failure ahead of the keys that are down, and those in their order', async () => {
   let failures = 0
   const accepts = (index: number) => index === 501 && ++failures > 2
   const { wal, stored, refused, pass } = await start({ count: 500, keyOf: ownKey, accepts })
