@@ -30,7 +30,7 @@ export function summarizeError(error: unknown): StoredFailure['error'] {
   }
 }
 
-export type ConsumerStatus = Pick<ConsumerInfo, 'state' | 'error' | 'since' | 'failedIndex'>
+export type ConsumerStatus = Pick<ConsumerInfo, 'state' | 'error' | 'since' | 'failedIndex' | 'lastFailedIndex'>
 
 /** The keys that were retrying when a checkpoint was stored. The hint has only the indexes of their entries. */
 export function storedRetries(position: Position | undefined): Pick<ConsumerInfo, 'retryingKeys' | 'retries'> {
@@ -40,24 +40,16 @@ export function storedRetries(position: Position | undefined): Pick<ConsumerInfo
 
 export const MAY_BE_LATER_ENTRY = 'The cause can also be a later entry of the same chunk.'
 
-/** By the error that stoppedStatus() has made of them. */
-const revivedFailures = new WeakMap<object, StoredFailure>()
-
-export function adviceFor(failure: StoredFailure | undefined): string | undefined {
-  return failure?.lastIndex === undefined ? undefined : MAY_BE_LATER_ENTRY
-}
-
-/** The advice for a consumer that is known only from its checkpoint. */
-export function storedAdvice({ error }: Pick<ConsumerInfo, 'error'>): string | undefined {
-  return adviceFor(revivedFailures.get(Object(error)))
-}
-
-export function stoppedStatus(failure: StoredFailure): ConsumerStatus {
-  const { error, since, index } = failure
+export function stoppedStatus({ error, since, index, lastIndex }: StoredFailure): ConsumerStatus {
   // The original stack is not stored, and one that points here would mislead.
   const { message, ...fields } = error
   const revived = defineFields(new Error(message), fields)
   revived.stack = `${error.name}: ${message}`
-  revivedFailures.set(revived, failure)
-  return { state: 'stopped', error: revived, since, ...(index !== undefined && { failedIndex: index }) }
+  return {
+    state: 'stopped',
+    error: revived,
+    since,
+    ...(index !== undefined && { failedIndex: index }),
+    ...(lastIndex !== undefined && { lastFailedIndex: lastIndex }),
+  }
 }
