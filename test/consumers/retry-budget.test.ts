@@ -9,6 +9,8 @@ import { filled } from './fixtures.js'
 import { range } from './helpers.js'
 
 const CONCURRENCY = 8
+/** The failures before the run slows down: 50 in a row, and one for each slot. */
+const BURST = 50 + CONCURRENCY
 const STEP_MS = 25
 const noKey = () => undefined
 const ownKey = (index: number) => `key-${index}`
@@ -55,16 +57,16 @@ describe.each([100, 1000])('a sink that is down, with a backlog of %i', count =>
   it('gets 40 calls a second if the entries have no key', async () => {
     const { refused, pass } = await start({ count, keyOf: noKey, accepts: () => false })
     await pass(2000)
-    expect(refused.length).toBe(CONCURRENCY + 80)
+    expect(refused.length).toBe(BURST + 80)
   })
 
   it('gets one call for each key, and then 40 retries a second', async () => {
     const { refused, pass } = await start({ count, keyOf: ownKey, accepts: () => false })
     await until(() => refused.length === count)
     await pass(100)
-    expect(refused.length).toBe(count + CONCURRENCY)
+    expect(refused.length).toBe(count + BURST)
     await pass(2000)
-    expect(refused.length).toBe(count + CONCURRENCY + 80)
+    expect(refused.length).toBe(count + BURST + 80)
   })
 })
 
@@ -89,7 +91,12 @@ it('uses a rate limit that allows no burst, with at most two refusals for each e
     lastAt = now
     return true
   }
-  const { stored, refused, pass } = await start({ count: 1000, keyOf: noKey, accepts })
+  const { stored, refused, pass } = await start({
+    count: 1000,
+    keyOf: noKey,
+    accepts,
+    options: { onError: () => ({ retryAfterMs: 0 }) },
+  })
   await pass(2000)
   expect(stored.length).toBe(81)
   expect(refused.length).toBeLessThanOrEqual(CONCURRENCY + stored.length + 80)
@@ -107,19 +114,19 @@ describe('while the clock stands still', () => {
     const keyOf = (index: number) => (index > 600 ? 'healthy' : undefined)
     const { stored, refused } = await start({ count: 601, keyOf, accepts: index => index > 600 })
     await until(() => stored.length === 1)
-    expect(refused.length).toBeLessThanOrEqual(CONCURRENCY + 1)
+    expect(refused.length).toBeLessThanOrEqual(2 * BURST)
   })
 
-  it('entries without a key go on if most calls succeed', async () => {
-    const { stored } = await start({ count: 1000, keyOf: noKey, accepts: index => index % 4 !== 0 })
-    await until(() => stored.length === 750)
+  it('entries without a key go on if only one call in ten succeeds', async () => {
+    const { stored } = await start({ count: 1000, keyOf: noKey, accepts: index => index % 10 === 0 })
+    expect(stored.length).toBe(100)
   })
 })
 
 it('delivers the entries without a key that follow more failing ones than there are slots', async () => {
-  const { stored, pass } = await start({ count: 60, keyOf: noKey, accepts: index => index > 40 })
+  const { stored, pass } = await start({ count: 100, keyOf: noKey, accepts: index => index > 80 })
   await pass(2000)
-  expect(stored).toEqual(range(41, 60))
+  expect(stored).toEqual(range(81, 100))
 })
 
 it('retries a brief failure ahead of the keys that are down, and those in their order', async () => {
@@ -131,7 +138,7 @@ it('retries a brief failure ahead of the keys that are down, and those in their 
   await until(() => failures === 1)
   await pass(500)
   expect(stored).toEqual([501])
-  expect(refused.slice(500).filter(index => index <= 10)).toEqual(range(1, 10))
+  expect(refused.slice(500).filter(index => index > 50 && index <= 65)).toEqual(range(51, 65))
 })
 
 it('retries a key with an old backlog ahead of the keys that are down', async () => {

@@ -2,6 +2,8 @@ import type { Clock } from '../../util/clock.js'
 
 /** Short enough that a sink which admits one call at a time, without bursts, still gets up to 40 a second. */
 const REFUND_MS = 25
+/** A sink that accepts a call at least this often is working, and the failures belong to single entries or keys. */
+const FREE_FAILURES_IN_ROW = 50
 
 interface RetryBudgetConfig {
   clock: Clock
@@ -14,13 +16,15 @@ interface RetryBudgetConfig {
 /**
  * Keeps the retries of a concurrent run from growing with its backlog, as each entry has a backoff of its own.
  *
- * A failed call spends a slot. One slot returns with each success, and one every `REFUND_MS`. So a sink that is down gets
- * a fixed number of calls a second, and one that mostly works is not slowed down. The retry throttling of gRPC (gRFC A6)
- * also lets successes pay for failures.
+ * While the sink is down or throttling, a failed call spends a slot. One slot returns with each success, and one every
+ * `REFUND_MS`. The retry throttling of gRPC (gRFC A6) also lets successes pay for failures.
+ *
+ * Other failures are free. Otherwise a stream of bad entries would delay the good ones until `maxAgeMs` gives them up.
  */
 export class RetryBudget {
   readonly #config: RetryBudgetConfig
   #spentSlots = 0
+  #failuresInRow = 0
   #cancelTimer: (() => void) | undefined
 
   constructor(config: RetryBudgetConfig) {
@@ -31,17 +35,24 @@ export class RetryBudget {
     return this.#spentSlots
   }
 
-  spend(): void {
+  onFailure({ isThrottled }: { isThrottled: boolean }): void {
+    this.#failuresInRow++
+    if (!isThrottled && this.#failuresInRow <= FREE_FAILURES_IN_ROW) return
     this.#spentSlots++
     this.#schedule()
   }
 
-  refund(): void {
-    if (this.#spentSlots > 0) this.#spentSlots--
+  onSuccess(): void {
+    this.#failuresInRow = 0
+    this.#refund()
   }
 
   stop(): void {
     this.#cancelTimer?.()
+  }
+
+  #refund(): void {
+    if (this.#spentSlots > 0) this.#spentSlots--
   }
 
   #schedule(): void {
@@ -51,7 +62,7 @@ export class RetryBudget {
 
   #onTimer(): void {
     this.#cancelTimer = undefined
-    this.refund()
+    this.#refund()
     if (this.#spentSlots > 0) this.#schedule()
     this.#config.onRefund()
   }
