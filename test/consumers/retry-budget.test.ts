@@ -117,6 +117,12 @@ describe('while the clock stands still', () => {
     expect(refused.length).toBeLessThanOrEqual(2 * BURST)
   })
 
+  it('entries without a key get their first call if they can expire', async () => {
+    const options = { maxAgeMs: 5000, onError: () => ({ retryAfterMs: 0 }) }
+    const { stored } = await start({ count: 300, keyOf: noKey, accepts: index => index === 300, options })
+    expect(stored).toEqual([300])
+  })
+
   it('entries without a key go on if only one call in ten succeeds', async () => {
     const { stored } = await start({ count: 1000, keyOf: noKey, accepts: index => index % 10 === 0 })
     expect(stored.length).toBe(100)

@@ -14,7 +14,7 @@ interface RetryBudgetConfig {
 }
 
 /**
- * Keeps the retries of a concurrent run from growing with its backlog, as each entry has a backoff of its own.
+ * Limits the retries of a concurrent run whose sink fails. They would grow with the backlog, as each key has its own backoff.
  *
  * While the sink is down or throttling, a failed call spends a slot. One slot returns with each success, and one every
  * `REFUND_MS`. The retry throttling of gRPC (gRFC A6) also lets successes pay for failures.

@@ -121,7 +121,8 @@ function callsWhenDue(service: Service, consumer: Consumer): void {
   const retrying = new WeakSet<Work>()
   let retrySlotsFullAt = 0
   const budget = new Budget()
-  const needsBudget = (message: Message) => consumer.isConcurrent && (message.key === undefined || mayBeRetry(message))
+  const needsBudget = (message: Message) =>
+    consumer.isConcurrent && (policy.limitsFirstCall(message) || mayBeRetry(message))
   /** The time until which the budget can have left no slot for such an entry. */
   let budgetSpentUntil = 0
   function noteBudget(starting: number): void {
