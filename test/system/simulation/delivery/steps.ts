@@ -152,7 +152,11 @@ export function stepsOf(service: Service): Steps {
       service.compactedAt = Infinity
       markHidden()
       const options = ignoresHolds ? { upTo: wal.committedIndex } : {}
+      // It can also erase what is deleted after its call. The model learns of an entry a moment after its commit.
+      const onCommit = () => after(0, markHidden)
+      wal.on('commit', onCommit)
       const result = await service.attempt('compact', () => wal.compact(options))
+      wal.off('commit', onCommit)
       markHidden()
       service.compactedAt = clock.now
 
