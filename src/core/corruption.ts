@@ -3,15 +3,18 @@ import type { SegmentInfo, VerifyReport } from './types/reports.js'
 
 export const CORRUPTION_RUNBOOK = 'walrus-wal/docs/operations/runbook.md#a-segment-is-corrupt'
 
-/** Comes before any advice to repair, because a repair loses entries that the archive has. */
-export const ARCHIVE_ADVICE =
-  'If the log has an archive, stop the service, run "walrus-wal ship --once", and if that succeeds, "walrus-wal restore --promote" into a new directory.'
+/** Ends the message about a missing file, so that every tool says it before it offers a repair. */
+export const MOVE_BACK = 'If files of the log were moved away, move them back.'
+
+/** Comes before any advice to repair, because a repair loses entries that an archive or a backup has. */
+export const COPIES_ADVICE =
+  'If the log has an archive, stop the service, run "walrus-wal ship --once", and if that succeeds, "walrus-wal restore --promote" into a new directory. If it has a backup, follow the runbook.'
 
 /** For a damaged log that a repair or a restore replaces. */
 export const KEEP_ADVICE = 'Keep the damaged directory, whose snapshots can be the only record of a view.'
 
-/** Does not suggest copying a file from a backup, which would overwrite whatever was written to it since. */
-export const REPAIR_ADVICE = `${ARCHIVE_ADVICE} Otherwise, run "walrus-wal repair --dry-run" (repairWal) to see what can be recovered. Keep this directory. See ${CORRUPTION_RUNBOOK}`
+/** Leaves the steps for a backup to the runbook, because a copied file can lack entries, or bring erased ones back. */
+export const REPAIR_ADVICE = `${COPIES_ADVICE} Otherwise, run "walrus-wal repair --dry-run" (repairWal) to see what can be recovered. Keep this directory. See ${CORRUPTION_RUNBOOK}`
 
 /** What a `WAL_CORRUPT` error and a `Finding` have in common. */
 interface Location {

@@ -2,6 +2,7 @@ import { assertLittleEndian } from '../codec/byte-order.js'
 import { createFormat } from '../codec/create-format.js'
 import { decodeManifest, MANIFEST_MAGIC, type Manifest } from '../codec/metadata/manifest.js'
 import type { Format, FormatName } from '../codec/record/format.js'
+import { MOVE_BACK } from '../core/corruption.js'
 import { WalError } from '../core/errors.js'
 import type { Finding } from '../core/types/reports.js'
 import { isMissing } from '../file-system/errno.js'
@@ -56,7 +57,7 @@ export async function surveyLog(fs: FileSystem, directory: string): Promise<Surv
   })
   if (stored === undefined && catalog.segments.length === 0 && findings.length === 0) throw await noLog(fs, directory)
   if (!catalog.hasManifest) {
-    const message = `${directory}/${MANIFEST_NAME} is missing. The index range was inferred from the segments.`
+    const message = `${directory}/${MANIFEST_NAME} is missing. ${MOVE_BACK} The index range was inferred from the segments.`
     findings.push({ kind: 'manifest', message })
   }
   const headers = await readAllHeaders(fs, directory, catalog, stored)

@@ -9,7 +9,7 @@ import {
   WATERMARK_MAGIC,
 } from '../../codec/metadata/manifest.js'
 import type { Format, SegmentHeader } from '../../codec/record/format.js'
-import { REPAIR_ADVICE } from '../../core/corruption.js'
+import { MOVE_BACK, REPAIR_ADVICE } from '../../core/corruption.js'
 import { WalError } from '../../core/errors.js'
 import { withIoErrors } from '../../file-system/io-error.js'
 import { readFullySync } from '../../file-system/transfer.js'
@@ -73,19 +73,19 @@ export function readManifestSync(fs: FileSystem, directory: string): Manifest {
 }
 
 function requireManifest(path: string, found: SlotContent): Manifest {
-  if (found.kind === 'missing') throw corruptManifestError(path, 'is missing')
+  if (found.kind === 'missing') throw corruptManifestError(path, `is missing. ${MOVE_BACK}`)
   return interpretManifest(path, found)
 }
 
 export function interpretManifest(path: string, found: SlotContent): Manifest {
   if (found.kind === 'unsupported') throw unsupportedVersionError(path, found.version)
   const manifest = found.kind === 'ok' ? decodeManifest(Buffer.from(found.payload)) : undefined
-  if (manifest === undefined) throw corruptManifestError(path, 'is corrupt in both slots')
+  if (manifest === undefined) throw corruptManifestError(path, 'is corrupt in both slots.')
   return manifest
 }
 
 function corruptManifestError(path: string, found: string): WalError {
-  const message = `${path} ${found}. It can be rebuilt from the segments. ${REPAIR_ADVICE}`
+  const message = `${path} ${found} A manifest can be rebuilt from the segments. ${REPAIR_ADVICE}`
   return new WalError('WAL_CORRUPT', message, { kind: 'manifest' })
 }
 
