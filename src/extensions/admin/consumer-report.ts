@@ -11,6 +11,8 @@ import { systemClock } from '../../util/clock.js'
 import { withClosing } from '../../util/promises.js'
 import { timestampAfter } from './stored-entries.js'
 
+const CONSUMER_RECOVERY = 'walrus-wal/docs/operations/runbook.md#recover-a-consumer'
+
 export type SeekTarget = number | 'start' | 'end'
 
 /** A consumer of another process has the state `'unknown'` unless it has recorded a failure, or its writer has reported it. */
@@ -40,23 +42,25 @@ export function externalConsumer(
   writer: WriterInfo,
   { firstIndex, lastIndex }: { firstIndex: number; lastIndex: number },
 ): InspectedConsumer {
-  if (consumer.state === 'stopped') return consumer
-  const { checkpointIndex } = consumer
   // A running writer's checkpoint and index range are read at different times, so they cannot be compared.
   if (writer.state !== 'closed' && writer.state !== 'crashed')
-    return { ...consumer, state: 'unknown', active: undefined }
-  const kind = reportedKind(consumer)
+    return consumer.state === 'stopped' ? consumer : { ...consumer, state: 'unknown', active: undefined }
   // A shipper resumes from its archive, so its checkpoint need not be within the log.
-  if (kind === 'shipper') return consumer
-  const advice = kind === 'view' ? `If its view does not start, see ${VIEW_RECOVERY}` : 'Seek the consumer.'
-  const stopped = (problem: string) => ({
-    ...consumer,
-    state: 'stopped' as const,
-    error: `${problem} ${advice}`,
-  })
-  if (checkpointIndex > lastIndex) return stopped('The checkpoint is ahead of the log.')
-  if (checkpointIndex > 0 && checkpointIndex < firstIndex - 1) return stopped('Unprocessed entries were deleted.')
-  return consumer
+  if (reportedKind(consumer) === 'shipper') return consumer
+  // The loss would stop the next run, even if the cause of a stored failure is fixed.
+  const loss = lossOf(consumer.checkpointIndex, firstIndex, lastIndex)
+  if (loss === undefined || Object(consumer.error).code === 'WAL_TRUNCATED') return consumer
+  const advice =
+    reportedKind(consumer) === 'view'
+      ? `If its view does not start, see ${VIEW_RECOVERY}`
+      : `Before you seek the consumer, see ${CONSUMER_RECOVERY}`
+  const { failedIndex, since, ...rest } = consumer
+  return { ...rest, state: 'stopped', error: new WalError('WAL_TRUNCATED', `${loss} ${advice}`) }
+}
+
+function lossOf(checkpointIndex: number, firstIndex: number, lastIndex: number): string | undefined {
+  if (checkpointIndex > lastIndex) return 'The checkpoint is ahead of the log.'
+  return checkpointIndex > 0 && checkpointIndex < firstIndex - 1 ? 'Unprocessed entries were deleted.' : undefined
 }
 
 /** Adds `lagMs`. */

@@ -1,0 +1,58 @@
+// What `info` learns from the disk of a log, and not from its writer's report.
+
+import type { Problem } from '../core/types/reports.js'
+import type { InspectedConsumer } from '../extensions/admin/consumer-report.js'
+import type { WalInspection } from '../extensions/admin/inspect.js'
+import { absolutePath } from '../file-system/absolute-path.js'
+import { nodeFileSystem } from '../file-system/node.js'
+import { examineLog } from '../integrity/examine.js'
+import { needsRepair } from './findings.js'
+import { bytesText } from './text.js'
+
+/** A write that fails for lack of space is taken back, so a full disk can have some bytes free. */
+const FULL_BELOW_BYTES = 1 << 20
+
+/** Returns `known`, and what would make a start of the writer fail. It names the reader that holds a full disk. */
+export async function withDirectoryProblems(
+  directory: string,
+  log: WalInspection,
+  consumers: readonly InspectedConsumer[],
+  known: readonly Problem[],
+): Promise<Problem[]> {
+  // A writer that reports knows better whether its writes fit.
+  const isWriting = log.writer.state !== 'closed' && !known.some(({ kind }) => CANNOT_WRITE.includes(kind))
+  const problems = [
+    ...known,
+    ...(isWriting ? [] : await fullDiskProblems(directory)),
+    ...(log.writer.state === 'crashed' ? await recoveryProblems(directory, log) : []),
+  ]
+  return problems.map(problem => (LACKS_SPACE.includes(problem.kind) ? withHold(problem, log, consumers) : problem))
+}
+
+const CANNOT_WRITE: readonly Problem['kind'][] = ['crashed', 'silent', 'failed']
+const LACKS_SPACE: readonly Problem['kind'][] = ['disk-full', 'paused']
+
+async function fullDiskProblems(directory: string): Promise<Problem[]> {
+  const freeBytes = (await nodeFileSystem.freeBytes?.(directory)) ?? Infinity
+  if (freeBytes >= FULL_BELOW_BYTES) return []
+  return [{ kind: 'disk-full', message: `The disk has only ${bytesText(freeBytes)} free.` }]
+}
+
+/** Recovery reads the newest segment, and refuses to discard durable entries. */
+async function recoveryProblems(directory: string, { segments }: WalInspection): Promise<Problem[]> {
+  const newest = segments.at(-1)
+  if (newest === undefined) return []
+  const { report } = await examineLog(nodeFileSystem, absolutePath(directory, undefined), {}, newest.path)
+  return report.findings.filter(needsRepair).map(({ message }) => ({ kind: 'corrupt', message }))
+}
+
+/** Retention and `trim` delete whole segments, oldest first, so the slowest reader of that one holds all the space. */
+function withHold(problem: Problem, { segments }: WalInspection, consumers: readonly InspectedConsumer[]): Problem {
+  const [slowest] = consumers
+    .filter(({ lagEntries, checkpointIndex }) => lagEntries > 0 && checkpointIndex < (segments[0]?.lastIndex ?? 0))
+    .sort((a, b) => a.checkpointIndex - b.checkpointIndex)
+  if (slowest === undefined) return problem
+  const { name, heldBytes } = slowest
+  const hold = `Consumer ${name} has not processed the oldest entries, and holds ${bytesText(heldBytes)}.`
+  return { ...problem, name, message: `${hold} ${problem.message}` }
+}
