@@ -45,6 +45,7 @@ function createBridge(file: string, driver: string) {
   const source = recipeCode('inbox') + loop + killSwitch + driver
   writeFileSync(join(cwd, 'bridge.mjs'), transformSync('bridge.ts', source).code)
   return {
+    cwd,
     async crash(round: number) {
       const fault = round % 2 === 0 ? 'before' : 'after'
       const { ended, output } = await runNode(['bridge.mjs', fault], { cwd, timeoutMs: 100_000 })
@@ -120,6 +121,29 @@ it('reports pending Redis entries that were deleted before they were stored', as
   expect(await bridge.runUntil(isDone)).toContain(`possibly lost: ${first} ${second}\n`)
 })
 
+it('copies invalid Redis messages to another Redis stream, and goes on with the next', async () => {
+  const { redis, send, isDone, bridge } = await setUpRedis()
+  const invalid = ['{"cents":', '{"cents":"five"}', 'null', '\xff\xfe'].map(text => Buffer.from(text, 'latin1'))
+  await send([1])
+  const ids = await Promise.all(invalid.map(bytes => redis.xadd('payments', '*', 'json', bytes)))
+  await send([2])
+
+  const output = await bridge.runUntil(isDone)
+  for (const id of ids) expect(output).toContain(`${id} is invalid`)
+  expect(await bridge.read()).toEqual([1, 2])
+  const copies = await redis.xrangeBuffer('payments:invalid', '-', '+')
+  const bytesById = Object.fromEntries(copies.map(([, [, id, , bytes]]) => [String(id), bytes]))
+  expect(bytesById).toEqual(Object.fromEntries(ids.map((id, i) => [id, invalid[i]])))
+})
+
+it('does not acknowledge an invalid Redis message that it cannot copy', async () => {
+  const { redis, isDone, bridge } = await setUpRedis()
+  await redis.set('payments:invalid', 'not a Redis stream')
+  await redis.xadd('payments', '*', 'json', '{')
+  await expect(bridge.runUntil(isDone)).rejects.toThrow('WRONGTYPE')
+  expect(await isDone()).toBe(false)
+})
+
 it('stores each message of a JetStream durable consumer once across kills and a re-created JetStream stream', async () => {
   const server = await NatsServer.start()
   onTestFinished(() => server.remove())
@@ -140,7 +164,7 @@ it('stores each message of a JetStream durable consumer once across kills and a 
     'inbox-from-jetstream.ts',
     `import { jetstream } from '@nats-io/jetstream'
     import { connect } from '@nats-io/transport-node'
-    await consume(await jetstream(await connect({ servers: '127.0.0.1:${server.port}' })).consumers.get('PAYMENTS', 'inbox'))`,
+    await consume(await jetstream(await connect({ servers: '127.0.0.1:${server.port}' })).consumers.get('PAYMENTS', 'inbox'), await openWal('invalid'))`,
   )
   await createStream()
   for (let round = 0; round < KILLS; round++) {
@@ -152,8 +176,11 @@ it('stores each message of a JetStream durable consumer once across kills and a 
 
   await manager.streams.delete('PAYMENTS')
   await createStream()
+  for (const invalid of ['{', '{"cents":"five"}']) await jetstream(connection).publish('payments', invalid)
   await send(roundOf(KILLS))
   await bridge.runUntil(isDone)
+  await using invalid = await openWal(join(bridge.cwd, 'invalid'))
+  expect((await invalid.replay().toArray()).map(({ data }) => String(data))).toEqual(['{', '{"cents":"five"}'])
   const stored = await bridge.read()
   expect(ascending(stored)).toEqual(range(1, (KILLS + 1) * PER_ROUND))
   expect(stored, 'messages were redelivered after newer ones').not.toEqual(ascending(stored))
