@@ -1,4 +1,5 @@
 // Copies a Kafka topic into a log. Kill it at any point and start it again: each record is stored exactly once.
+// Run it under a supervisor that restarts it, because it exits on purpose whenever a partition gets a new leader.
 // @platformatic/kafka needs Node.js 22.22 or later.
 import { isUtf8 } from 'node:buffer'
 import { createHash, randomUUID } from 'node:crypto'
