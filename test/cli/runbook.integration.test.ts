@@ -21,7 +21,7 @@ it('runs the runbook drills as printed against a running service', { timeout: 20
   assertBuildIsFresh()
   mkdirSync('node_modules')
   symlinkSync(fromRoot('.'), 'node_modules/walrus-wal')
-  const page = readFileSync(fromRoot('docs/operations/runbook.md'), 'utf8')
+  const page = readFileSync(fromRoot('examples/runbook-drills.md'), 'utf8')
   const drills = [...page.matchAll(/^```sh\n(.*?)^```\n```text\n(.*?)^```$/gms)]
   expect(drills).toHaveLength(page.match(/^```sh/gm)!.length)
   const commands = drills.map(([, script]) => script).join(`echo ${SEPARATOR}\n`)

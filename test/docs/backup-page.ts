@@ -19,8 +19,8 @@ export function commandsOf(heading: string): string[] {
   return Array.from(sectionOf(heading).matchAll(/```sh\n(.*?)```/gs), ([, code]) => code!)
 }
 
-/** The first code span after "Run" in the row of the runbook's table of remedies that has this text. */
-export function remedyOf(situation: string): string {
-  const rows = sectionOf('Recover a view').split('\n')
+/** The first code span after "Run" in the line that has this text, under a heading of the runbook. */
+export function remedyOf(situation: string, heading = 'Recover a read model'): string {
+  const rows = sectionOf(heading).split('\n')
   return /[Rr]un `(.*?)`/.exec(rows.find(row => row.includes(situation))!)![1]!
 }
