@@ -154,7 +154,7 @@ describe('a crashed writer', () => {
 it('names a consumer in the first line while only one of its keys is retrying', async () => {
   await using wal = await openLog('log', { logger })
   const delivered: string[] = []
-  const send = ([entry]: { key?: string | undefined }[]) =>
+  const send = ([entry]: readonly { key?: string | undefined }[]) =>
     entry!.key === 'bad' ? Promise.reject(new Error('refused')) : void delivered.push(entry!.key!)
   void wal.consumer('hooks').run(send, { onError: 'retry', concurrency: 2 })
   await wal.append('entry', { key: 'bad' })
