@@ -6,11 +6,12 @@ import { promisify } from 'node:util'
 import pg from 'pg'
 import { firstValueFrom } from 'rxjs'
 import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
-import { json, openWal, type Wal } from 'walrus-wal'
+import { json, openWal, readModel, type Wal } from 'walrus-wal'
 import { projectToPostgres } from 'walrus-wal/postgres'
 import { scanLog } from 'walrus-wal/rxjs'
 import { type PostgresServer, startPostgres } from '../examples/postgres-server.js'
 import { requireRoot } from '../helpers/machine.js'
+import { HAS_SQLITE } from '../helpers/platform.js'
 import { programDirectory, startProgram } from '../helpers/program.js'
 import { execFileSync } from '../helpers/sync-process.js'
 import { range } from '../system/contract/fixture.js'
@@ -74,6 +75,26 @@ describe('a segment from a backup', () => {
     expect((await wal.replay().toArray()).map(({ data }) => data)).toEqual(range(1, 40))
   })
 
+  it('lets a repair recover lost producer sequences without losing an entry', async () => {
+    {
+      await using wal = await open()
+      for (const n of [1111, 2222, 3333]) await wal.append(n, { producer: { id: 'a', sequence: n } })
+    }
+    await shell(BACKUP)
+    const segment = segmentName(0)
+    damage(segment, '2222')
+    {
+      await using wal = await open()
+      await wal.rotate()
+      await expect(wal.lastSequence('a')).rejects.toThrow(/replace that segment.*walrus-wal repair/)
+    }
+
+    await expect(shell(replace(segment))).rejects.toMatchObject({ stdout: expect.stringContaining('producer') })
+    await shell('npx walrus-wal repair sales --strategy salvage --yes')
+    await using wal = await open('sales.repaired')
+    expect([(await wal.replay().toArray()).length, await wal.lastSequence('a')]).toEqual([3, 3333n])
+  })
+
   it('fails verify if the segment has grown since the backup', async () => {
     {
       await using wal = await open()
@@ -111,6 +132,27 @@ it('delivers the deleted entries of a consumer from a backup, each once', async 
   await seek('sales', 31)
   await deliver('sales')
   expect(delivered).toEqual(range(1, 40))
+})
+
+it.runIf(HAS_SQLITE)('builds a lost read model from a backup, and then from the log', async () => {
+  const { DatabaseSync } = await import('node:sqlite')
+  const database = new DatabaseSync(':memory:')
+  database.exec('CREATE TABLE numbers (n)')
+  async function catchUp(name: string): Promise<void> {
+    await using wal = await open(name)
+    const insert = database.prepare('INSERT INTO numbers VALUES (?)')
+    await readModel(wal, 'all', { database, tables: ['numbers'], apply: ({ data }) => void insert.run(data) }).catchUp()
+  }
+  await appendSegments(3)
+  await shell(BACKUP)
+  await appendSegments(1)
+  await shell('npx walrus-wal trim sales --before 21')
+  await expect(catchUp('sales')).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+
+  await shell(commandsOf('Catch up from a backup')[0]!)
+  await catchUp('history')
+  await catchUp('sales')
+  expect(database.prepare('SELECT count(*) AS n, sum(n) AS sum FROM numbers').get()).toEqual({ n: 40, sum: 820 })
 })
 
 it('recomputes a scanLog() view from a backup whose snapshot is older than the log', async () => {
