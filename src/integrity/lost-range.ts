@@ -39,7 +39,7 @@ function withRange(survey: Survey, { finding, follows }: LinkFinding, results: r
     return { ...rest, message: `${message} An unknown number of entries starting at index ${firstIndex} may be lost.` }
   }
   const isLowerBound = knownEnd === undefined && !survey.manifest.closed
-  const lost = `Entries ${firstIndex} to ${lastIndex}${isLowerBound ? ' at least' : ''} are lost.`
+  const lost = `The log lacks entries ${firstIndex} to ${lastIndex}${isLowerBound ? ' at least' : ''}.`
   return { ...finding, firstIndex, lastIndex, message: `${finding.message} ${lost}` }
 }
 

@@ -64,20 +64,16 @@ async function logsInside(fs: FileSystem, directory: string): Promise<string[]> 
 export async function readManifest(fs: FileSystem, directory: string): Promise<Manifest> {
   assertLittleEndian()
   const path = `${directory}/${MANIFEST_NAME}`
-  return requireManifest(path, await TwoSlotFile.read(fs, path, MANIFEST_MAGIC))
+  return interpretManifest(path, await TwoSlotFile.read(fs, path, MANIFEST_MAGIC))
 }
 
 export function readManifestSync(fs: FileSystem, directory: string): Manifest {
   const path = `${directory}/${MANIFEST_NAME}`
-  return requireManifest(path, TwoSlotFile.readSync(fs, path, MANIFEST_MAGIC))
-}
-
-function requireManifest(path: string, found: SlotContent): Manifest {
-  if (found.kind === 'missing') throw corruptManifestError(path, `is missing. ${MOVE_BACK}`)
-  return interpretManifest(path, found)
+  return interpretManifest(path, TwoSlotFile.readSync(fs, path, MANIFEST_MAGIC))
 }
 
 export function interpretManifest(path: string, found: SlotContent): Manifest {
+  if (found.kind === 'missing') throw corruptManifestError(path, `is missing. ${MOVE_BACK}`)
   if (found.kind === 'unsupported') throw unsupportedVersionError(path, found.version)
   const manifest = found.kind === 'ok' ? decodeManifest(Buffer.from(found.payload)) : undefined
   if (manifest === undefined) throw corruptManifestError(path, 'is corrupt in both slots.')
