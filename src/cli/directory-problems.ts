@@ -48,10 +48,14 @@ async function recoveryProblems(directory: string, { segments }: WalInspection):
 
 /** Retention and `trim` delete whole segments, oldest first, so the slowest reader of that one holds all the space. */
 function withHold(problem: Problem, { segments }: WalInspection, consumers: readonly InspectedConsumer[]): Problem {
+  const [oldest] = segments
   const [slowest] = consumers
-    .filter(({ lagEntries, checkpointIndex }) => lagEntries > 0 && checkpointIndex < (segments[0]?.lastIndex ?? 0))
+    .filter(({ lagEntries }) => lagEntries > 0)
     .sort((a, b) => a.checkpointIndex - b.checkpointIndex)
-  if (slowest === undefined) return problem
+  if (oldest === undefined || slowest === undefined || slowest.checkpointIndex >= oldest.lastIndex) return problem
+  // Another program has filled the disk of a log that is this small.
+  if (!oldest.sealed && oldest.bytes < FULL_BELOW_BYTES) return problem
+
   const { name, heldBytes } = slowest
   const hold = `Consumer ${name} has not processed the oldest entries, and holds ${bytesText(heldBytes)}.`
   return { ...problem, name, message: `${hold} ${problem.message}` }

@@ -7,12 +7,12 @@ const RUNBOOK = 'walrus-wal/docs/operations/runbook.md'
 
 type Step = readonly [advice: string, section: string]
 
-const FREE_SPACE = 'Free disk space, but delete no file of the log. Writes resume by themselves.'
+const FREE_SPACE = 'Free disk space, but delete no file of the log. A running writer resumes by itself.'
 const FIX_READER = 'Fix the cause of its error or stall. Only then, if it has stopped, restart the service.'
 
 const STEPS: Record<Problem['kind'], Step> = {
   crashed: [
-    "Look for the cause in the service's logs, and start it. It recovers the log by itself.",
+    "If the service's logs end with an error, fix that first, because a start can meet it again. Then start it. It recovers the log by itself.",
     'the-writer-is-dead-or-hangs',
   ],
   silent: [
@@ -45,7 +45,7 @@ const CRASHED_WITH_OTHERS: Step = [
   'the-writer-is-dead-or-hangs',
 ]
 const HELD_DISK: Step = [
-  `${FREE_SPACE} The log cannot shrink until that reader has caught up, or you have retired it.`,
+  `${FREE_SPACE} The log keeps what that reader holds, so get it running. Retire it only if nobody needs its entries.`,
   'the-disk-is-full',
 ]
 const LOST_CONSUMER: Step = [

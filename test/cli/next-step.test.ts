@@ -100,6 +100,17 @@ describe('a reader that no restart can help', () => {
     expect(await problems()).toMatchObject([sentTo('consumer', 'recover-a-consumer')])
   })
 
+  it('is a consumer that had processed nothing before trim deleted its entries', async () => {
+    {
+      await using wal = await filledLog()
+      await wal.consumer('mailer').seek('start')
+    }
+    await walrus('trim log --before 5 --force')
+    expect(await problems()).toMatchObject([sentTo('consumer', 'recover-a-consumer')])
+    await using wal = await openLog('log', { logger })
+    await expect(wal.consumer('mailer').run(() => {})).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+  })
+
   it('is a consumer whose checkpoint is corrupt', async () => {
     {
       await using wal = await filledLog()
@@ -151,6 +162,27 @@ describe('a crashed writer', () => {
   })
 })
 
+it('blames no consumer of a small log for a full disk', async () => {
+  {
+    await using wal = await openLog('log', { logger })
+    await wal.appendBatch(['first', 'second'])
+    await wal.consumer('mailer').checkpoint(1)
+  }
+  const freeBytes = vi.spyOn(nodeFileSystem, 'freeBytes').mockResolvedValue(0)
+  onTestFinished(() => freeBytes.mockRestore())
+  expect((await walrus('info log')).out).toContain('1 problem: disk-full\n')
+})
+
+it('names a consumer in the first line that is behind and does not run, but no shipper', async () => {
+  mkdirSync('archive')
+  await using wal = await filledLog()
+  await (await shipWal(wal, directoryStore('archive'))).close()
+  await wal.append('unshipped')
+  await wal.consumer('mailer').checkpoint(1)
+  const out = expect.stringContaining('ok so far; behind and not running: mailer\n')
+  await expect.poll(() => walrus('info log'), POLL).toMatchObject({ status: 0, out })
+})
+
 it('names a consumer in the first line while only one of its keys is retrying', async () => {
   await using wal = await openLog('log', { logger })
   const delivered: string[] = []
@@ -179,6 +211,7 @@ it.each<[string, () => string[]]>([
     const { out, err } = await walrus(command)
     expect(out + err, command).toMatch(/move them back.*(repair|salvage)/s)
   }
+  await expect(openLog('log', { logger })).rejects.toThrow('move them back')
 
   for (const name of names) renameSync(name, `log/${name}`)
   expect(await walrus('verify log')).toMatchObject({ status: 0 })

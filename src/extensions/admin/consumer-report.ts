@@ -48,7 +48,7 @@ export function externalConsumer(
   // A shipper resumes from its archive, so its checkpoint need not be within the log.
   if (reportedKind(consumer) === 'shipper') return consumer
   // The loss would stop the next run, even if the cause of a stored failure is fixed.
-  const loss = lossOf(consumer.checkpointIndex, firstIndex, lastIndex)
+  const loss = lossOf(consumer, firstIndex, lastIndex)
   if (loss === undefined || Object(consumer.error).code === 'WAL_TRUNCATED') return consumer
   const advice =
     reportedKind(consumer) === 'view'
@@ -58,9 +58,12 @@ export function externalConsumer(
   return { ...rest, state: 'stopped', error: new WalError('WAL_TRUNCATED', `${loss} ${advice}`) }
 }
 
-function lossOf(checkpointIndex: number, firstIndex: number, lastIndex: number): string | undefined {
+function lossOf(consumer: ConsumerInfo, firstIndex: number, lastIndex: number): string | undefined {
+  const { checkpointIndex, error } = consumer
   if (checkpointIndex > lastIndex) return 'The checkpoint is ahead of the log.'
-  return checkpointIndex > 0 && checkpointIndex < firstIndex - 1 ? 'Unprocessed entries were deleted.' : undefined
+  // An unreadable checkpoint shows as 0, and so does that of a view that has yet to learn its position.
+  const isKnown = checkpointIndex > 0 || (error === undefined && reportedKind(consumer) === 'consumer')
+  return isKnown && checkpointIndex < firstIndex - 1 ? 'Unprocessed entries were deleted.' : undefined
 }
 
 /** Adds `lagMs`. */
