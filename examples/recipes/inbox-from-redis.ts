@@ -53,5 +53,5 @@ function isInvalid(error: unknown): error is Error {
 async function keepInvalid(redis: Redis, stream: string, id: string): Promise<void> {
   const [message] = await redis.xrangeBuffer(stream, id, id)
   if (message === undefined) throw new Error(`${id} is invalid, and was deleted before it could be copied`)
-  await redis.xadd(`${stream}:invalid`, '*', 'id', id, ...message[1])
+  await redis.call('XADD', [`${stream}:invalid`, '*', 'id', id, ...message[1]])
 }

@@ -335,6 +335,19 @@ describe('a view in PostgreSQL', () => {
     expect(await numbers()).toEqual(range(1, 20))
   })
 
+  it('gets a dropped position back although the log has deleted that entry', async () => {
+    await appendSegments(1)
+    await deliver()
+    await appendSegments(1)
+    await pool.query('DELETE FROM walrus_position')
+    await shell('npx walrus-wal trim sales --before 11')
+
+    expect(sectionOf('Set a position in PostgreSQL')).toContain('If the log starts at N + 1, store `NULL`')
+    await pool.query("INSERT INTO walrus_position VALUES ('postgres', NULL)")
+    await deliver('sales', 'postgres', { from: 'start' })
+    expect(await numbers()).toEqual(range(1, 20))
+  })
+
   it('continues under a new name', async () => {
     await appendSegments(1)
     await deliver()
