@@ -7,7 +7,7 @@ import { absolutePath } from '../file-system/absolute-path.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { examineLog } from '../integrity/examine.js'
 import { needsRepair } from './findings.js'
-import { bytesText } from './text.js'
+import { bytesText, plural } from './text.js'
 
 /** A write that fails for lack of space is taken back, so a full disk can have some bytes free. */
 const FULL_BELOW_BYTES = 1 << 20
@@ -56,7 +56,7 @@ function withHold(problem: Problem, { segments }: WalInspection, consumers: read
   // Another program has filled the disk of a log that is this small.
   if (!oldest.sealed && oldest.bytes < FULL_BELOW_BYTES) return problem
 
-  const { name, heldBytes } = slowest
-  const hold = `Consumer ${name} has not processed the oldest entries, and holds ${bytesText(heldBytes)}.`
+  const { name, lagEntries, heldBytes } = slowest
+  const hold = `Consumer ${name} has yet to process ${plural(lagEntries, 'entry', 'entries')}, and so holds ${bytesText(heldBytes)}.`
   return { ...problem, name, message: `${hold} ${problem.message}` }
 }

@@ -49,7 +49,7 @@ const HELD_DISK: Step = [
   'the-disk-is-full',
 ]
 const LOST_CONSUMER: Step = [
-  'Its checkpoint does not fit the log, so it would stop again. Do not seek yet, because a backup or an archive may have what it needs.',
+  'Its checkpoint does not fit the log, so it would stop again, unless it has onLost. Do not seek yet, because a backup or an archive may have what it needs.',
   'recover-a-consumer',
 ]
 const LOST_VIEW: Step = [

@@ -157,7 +157,11 @@ describe('a crashed writer', () => {
     await leaveCrashed(wal)
     const freeBytes = vi.spyOn(nodeFileSystem, 'freeBytes').mockResolvedValue(4096)
     onTestFinished(() => freeBytes.mockRestore())
-    const full = { ...sentTo('disk-full', 'the-disk-is-full'), name: 'retired' }
+    const full = {
+      ...sentTo('disk-full', 'the-disk-is-full'),
+      name: 'retired',
+      message: expect.stringContaining('process 5 entries'),
+    }
     expect(await problems('crashed')).toMatchObject([{ kind: 'crashed' }, full])
   })
 })
