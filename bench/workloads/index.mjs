@@ -21,6 +21,7 @@ import { service } from './service.mjs'
 import { stalls } from './stalls.mjs'
 import { state } from './state.mjs'
 import { sustained } from './sustained.mjs'
+import { trickle } from './trickle.mjs'
 import { views } from './views.mjs'
 
 /**
@@ -51,6 +52,7 @@ export const workloads = Object.entries({
   footprint,
   recorder,
   buffer,
+  trickle,
   state,
   examples,
   reasons,

@@ -1,26 +1,19 @@
 // Feeds a buffer in the process under test, and reports to workloads/buffer.mjs.
 import { readFileSync } from 'node:fs'
-import { setTimeout as sleep } from 'node:timers/promises'
+import { atRandomTimes } from '../poisson.mjs'
 
 const WARM_UP_MS = 3000
 
 /** JSON.parse() would keep shorter names in a table, which many different ones slow down. */
 export const readingAt = n => ({ sensor: `sensor-no-${n}`, celsius: (n % 400) / 10 })
 
-/** Appends at the times of a Poisson process, which are the same in each run. Resolves with the next number. */
+/** Resolves with the number of the next reading. */
 async function appendSteadily(buffer, { first, perSecond, durationMs }) {
-  const start = performance.now()
   let next = first
-  let seed = 1
   let appended
-  for (let dueAt = 0; dueAt < durationMs; ) {
-    await sleep(Math.max(1, start + dueAt - performance.now()))
-    for (const now = Math.min(performance.now() - start, durationMs); dueAt <= now; next++) {
-      appended = buffer.append(readingAt(next))
-      seed = (seed * 48_271) % 2_147_483_647
-      dueAt -= (Math.log(seed / 2_147_483_647) * 1000) / perSecond
-    }
-  }
+  await atRandomTimes({ perSecond, durationMs }, () => {
+    appended = buffer.append(readingAt(next++))
+  })
   await appended
   return next
 }
