@@ -1,5 +1,6 @@
 // What `info` learns from the disk of a log, and not from its writer's report.
 
+import { holdKind } from '../core/hold-kind.js'
 import type { Problem } from '../core/types/reports.js'
 import type { InspectedConsumer } from '../extensions/admin/consumer-report.js'
 import type { WalInspection } from '../extensions/admin/inspect.js'
@@ -50,7 +51,8 @@ async function recoveryProblems(directory: string, { segments }: WalInspection):
 function withHold(problem: Problem, { segments }: WalInspection, consumers: readonly InspectedConsumer[]): Problem {
   const [oldest] = segments
   const [slowest] = consumers
-    .filter(({ lagEntries }) => lagEntries > 0)
+    // Between two saves, the hold of a view lags on purpose.
+    .filter(({ name, lagEntries }) => lagEntries > 0 && (oldest?.sealed || holdKind(name) !== 'view'))
     .sort((a, b) => a.checkpointIndex - b.checkpointIndex)
   if (oldest === undefined || slowest === undefined || slowest.checkpointIndex >= oldest.lastIndex) return problem
   // Another program has filled the disk of a log that is this small.

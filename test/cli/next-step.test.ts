@@ -177,6 +177,29 @@ it('blames no consumer of a small log for a full disk', async () => {
   expect((await walrus('info log')).out).toContain('1 problem: disk-full\n')
 })
 
+it('blames no view for a full disk if only the active segment has entries that it has not saved', async () => {
+  {
+    await using wal = await openLog('log', { logger })
+    await firstValueFrom(scanLog(wal, 'count', { initial: () => 0, evolve: count => count + 1 }))
+    await wal.appendBatch(Array(20).fill('x'.repeat(100_000)))
+  }
+  const freeBytes = vi.spyOn(nodeFileSystem, 'freeBytes').mockResolvedValue(0)
+  onTestFinished(() => freeBytes.mockRestore())
+  expect((await walrus('info log')).out).toContain('1 problem: disk-full\n')
+})
+
+it('blames no entry of a chunk once the entries of a stopped consumer are deleted', async () => {
+  {
+    await using wal = await filledLog()
+    const consumer = wal.consumer('mailer')
+    await consumer.checkpoint(2)
+    await expect(consumer.run(() => Promise.reject(new Error('Refused')))).rejects.toThrow()
+  }
+  expect((await problems())[0]?.message).toContain('later entry')
+  await walrus('trim log --before 7 --force')
+  expect((await problems())[0]?.message).toMatch(/Unprocessed entries were deleted(?!.*later entry)/)
+})
+
 it('names a consumer in the first line that is behind and does not run, but no shipper', async () => {
   mkdirSync('archive')
   await using wal = await filledLog()

@@ -54,7 +54,7 @@ export function externalConsumer(
     reportedKind(consumer) === 'view'
       ? `If its view does not start, see ${VIEW_RECOVERY}`
       : `Before you seek the consumer, see ${CONSUMER_RECOVERY}`
-  const { failedIndex, since, ...rest } = consumer
+  const { failedIndex, lastFailedIndex, since, ...rest } = consumer
   return { ...rest, state: 'stopped', error: new WalError('WAL_TRUNCATED', `${loss} ${advice}`) }
 }
 
