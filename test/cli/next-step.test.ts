@@ -219,6 +219,7 @@ it('names a consumer in the first line while only one of its keys is retrying', 
   await wal.append('entry', { key: 'bad' })
   await expect.poll(() => wal.consumers(), POLL).toMatchObject([{ retryingKeys: 1 }])
   await wal.append('entry', { key: 'good' })
+  await expect.poll(() => delivered, POLL).toEqual(['good'])
 
   const out = expect.stringMatching(/ok so far; retrying: hooks\n.*\nhooks .* running\n/s)
   await expect.poll(() => walrus('info log'), POLL).toMatchObject({ status: 0, out })

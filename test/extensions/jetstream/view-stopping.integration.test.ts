@@ -1,11 +1,13 @@
 import type { NatsConnection } from '@nats-io/nats-core'
 import { firstValueFrom } from 'rxjs'
-import { expect, it } from 'vitest'
+import { expect, it, onTestFinished, vi } from 'vitest'
 import type { JetStreamWalOptions } from '../../../src/extensions/jetstream/index.js'
 import { scanLog } from '../../../src/rxjs.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
+import { closeWithExtendedLimits } from '../../helpers/last-save.js'
+import { until } from '../../helpers/waiting.js'
 import { intercept } from './connections.js'
-import { eventually, openFollower, openWriter, startServer, uniqueName } from './helpers.js'
+import { openFollower, openWriter, startServer, uniqueName } from './helpers.js'
 import { oneServer } from './one-server.js'
 
 const nats = oneServer()
@@ -32,7 +34,7 @@ it.for([false, true])('saves a view at close(), after an unsubscribe: %s', async
   const { wal, view, running, lines } = await start(nats.nc, name, 1)
   await wal.appendBatch(['a', 'b']).then(() => firstValueFrom(view))
   if (leaves) running.unsubscribe()
-  await wal.close()
+  await closeWithExtendedLimits(wal)
   expect(lines).not.toContainEqual(UNSAVED)
 
   const follower = await openFollower(nats.nc, name)
@@ -47,7 +49,7 @@ it('answers the callers whose appends close() commits, and saves those too', asy
   const { wal, view } = await start(nc, name, 1, bounded)
   const ask = async () => (await wal.append('x'.repeat(1000))) <= (await firstValueFrom(view))
   const answers = Promise.all(Array.from({ length: 600 }, ask))
-  await wal.close()
+  await closeWithExtendedLimits(wal)
   expect(await answers).not.toContain(false)
   expect((await start(nc, name, 1000, bounded)).sum).toBe(600)
 })
@@ -67,7 +69,10 @@ it('closes long before timeoutMs if NATS does not answer for the snapshots, and 
 })
 
 it('saves a fast source after 50,000 entries', async () => {
+  // Otherwise the default interval of 10 s would save too.
+  vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] })
+  onTestFinished(() => void vi.useRealTimers())
   const { wal } = await start(nats.nc, uniqueName(), 1)
   for (let n = 0; n < 5; n++) await wal.appendBatch(Array(10_000).fill('a'))
-  await eventually(() => wal.consumers()[0]!.checkpointIndex === 50_000)
+  await until(() => wal.consumers()[0]!.checkpointIndex === 50_000)
 })
