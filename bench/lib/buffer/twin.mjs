@@ -16,8 +16,9 @@ let onCaughtUp
 
 async function deliver(readings) {
   const db = await pool.connect()
-  await db.query("BEGIN; SET LOCAL statement_timeout = '50s'; SET LOCAL idle_in_transaction_session_timeout = '30s'")
-  await db.query('UPDATE outbox_progress SET id = $2 WHERE id = $1', [deliveredId, deliveredId + readings.length])
+  // One round trip, as in projectToPostgres().
+  await db.query(`BEGIN; SET LOCAL statement_timeout = '50s'; SET LOCAL idle_in_transaction_session_timeout = '30s';
+    UPDATE outbox_progress SET id = ${deliveredId + readings.length} WHERE id = ${deliveredId}`)
   await db.query('INSERT INTO readings (sensor, celsius) SELECT * FROM unnest($1::text[], $2::float8[])', [
     readings.map(({ sensor }) => sensor),
     readings.map(({ celsius }) => celsius),
