@@ -9,7 +9,7 @@ import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished, 
 import { json, openWal, readModel, type Wal } from 'walrus-wal'
 import { projectToPostgres } from 'walrus-wal/postgres'
 import { scanLog } from 'walrus-wal/rxjs'
-import { type PostgresServer, startPostgres } from '../examples/postgres-server.js'
+import { connectTest, type PostgresServer, resetSchema, startPostgres } from '../examples/postgres-server.js'
 import { requireRoot } from '../helpers/machine.js'
 import { HAS_SQLITE } from '../helpers/platform.js'
 import { programDirectory, startProgram } from '../helpers/program.js'
@@ -236,15 +236,13 @@ describe('a view in PostgreSQL', () => {
   let pool: pg.Pool
   beforeAll(async () => {
     server = await startPostgres()
-    pool = new pg.Pool({ connectionString: server.url })
+    pool = connectTest(server)
   }, 60_000)
   afterAll(async () => {
     await pool.end()
     await server.stop()
   })
-  beforeEach(async () => {
-    await pool.query('DROP SCHEMA public CASCADE; CREATE SCHEMA public; CREATE TABLE numbers (n int)')
-  })
+  beforeEach(() => resetSchema(pool, 'CREATE TABLE numbers (n int)'))
 
   const PART = 'Recover a view in a database server'
   const numbers = async () => (await pool.query('SELECT n FROM numbers ORDER BY n')).rows.map(({ n }) => n)

@@ -2,6 +2,7 @@ import { type SpawnOptionsWithoutStdio, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { chownSync, copyFileSync, realpathSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
+import pg from 'pg'
 import { findTool, requireTools } from '../helpers/machine.js'
 import { execFileSync } from '../helpers/sync-process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
@@ -84,6 +85,28 @@ export async function startPostgres(primary?: PostgresServer): Promise<PostgresS
       rmSync(directory, { recursive: true, force: true })
     },
   }
+}
+
+/** Connects the test itself. A crash of the server ends the idle connections, which is no error. */
+export function connectTest(server: { url: string }): pg.Pool {
+  return new pg.Pool({ connectionString: server.url, application_name: 'test' }).on('error', () => {})
+}
+
+/** The FROM and WHERE of a query for the sessions that are not those of `connectTest()`. */
+export const OTHER_SESSIONS = "pg_stat_activity WHERE backend_type = 'client backend' AND application_name <> 'test'"
+
+/** Resolves once those sessions have exited. */
+export async function endOtherSessions(pool: pg.Pool): Promise<void> {
+  await pool.query(`SELECT pg_terminate_backend(pid, 60000) FROM ${OTHER_SESSIONS}`)
+}
+
+/**
+ * Replaces the schema `public` with what the statements create. A session still runs the statements that it has received
+ * after its client has gone. One from the previous test could deadlock with the DROP, or write to the new tables.
+ */
+export async function resetSchema(pool: pg.Pool, statements: string): Promise<void> {
+  await endOtherSessions(pool)
+  await pool.query(`DROP SCHEMA public CASCADE; CREATE SCHEMA public; ${statements}`)
 }
 
 /** Starts a pooler that gives each transaction any of the server's connections. */

@@ -4,7 +4,7 @@ import { afterAll, beforeAll, beforeEach, expect, onTestFinished } from 'vitest'
 import { type ProjectToPostgresOptions, projectToPostgres } from '../../../src/extensions/postgres/index.js'
 import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { json, type Wal } from '../../../src/index.js'
-import { type PostgresServer, startPostgres } from '../../examples/postgres-server.js'
+import { connectTest, type PostgresServer, resetSchema, startPostgres } from '../../examples/postgres-server.js'
 
 export type Options = Partial<ProjectToPostgresOptions<number, pg.Client>>
 
@@ -19,14 +19,14 @@ export function usePostgres() {
 
   beforeAll(async () => {
     site.server = await startPostgres()
-    site.pool = new pg.Pool({ connectionString: site.server.url }).on('error', () => {})
+    site.pool = connectTest(site.server)
   })
   afterAll(async () => {
     await site.pool?.end()
     await site.server?.stop()
   })
   beforeEach(async () => {
-    await sql('DROP SCHEMA public CASCADE; CREATE SCHEMA public; CREATE TABLE numbers (n int UNIQUE CHECK (n > 0))')
+    await resetSchema(site.pool, 'CREATE TABLE numbers (n int UNIQUE CHECK (n > 0))')
     const [errors, warnings] = [[], []]
     Object.assign(site, { errors, warnings })
     site.wal = await openMemoryWal(logOptions())
