@@ -172,6 +172,18 @@ describe('archive ownership', () => {
     await expectSameLog(await fixture.restored(), recovered)
   })
 
+  it('leaves the owner shipping when it refuses an outdated disk snapshot', async () => {
+    const { fixture, wal, shipper, store } = await shippedLog()
+    await shipEach(wal, shipper, 2)
+    const outdated = await fixture.open({ directory: wal.directory }, fixture.fs.killImage({ seed: 0 }))
+    await shipEach(wal, shipper, 2)
+    const { names } = store
+    await expect(fixture.ship(outdated)).rejects.toMatchObject(FENCED)
+    expect(store.names).toEqual(names)
+    await shipEach(wal, shipper, 1)
+    await expectSameLog(await fixture.restored(), wal)
+  })
+
   it('takes over from a shipper that uploads once per three requests of the new owner', async () => {
     const { fixture, wal, shipper } = await shippedLog()
     const connection = fixture.connect()
