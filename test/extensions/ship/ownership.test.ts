@@ -147,6 +147,23 @@ describe('archive ownership', () => {
     await expectSameLog(await fixture.restored(), copy)
   })
 
+  it('does not reuse data that a delayed prune is about to delete if the owner restarts from a disk snapshot', async () => {
+    const { fixture, wal, shipper } = await shippedLog()
+    await shipEach(wal, shipper, 3)
+    await wal.rotate()
+    await shipEach(wal, shipper, 1)
+    const restarted = await fixture.open({ directory: wal.directory }, fixture.fs.killImage({ seed: 0 }))
+    await wal.truncateBefore(4)
+    await shipper.flush()
+    const slow = fixture.connect()
+    const pruned = pruneArchive(slow, { maxAgeMs: 1 })
+    const release = await block(slow, 'before', 'put')
+    await fixture.ship(restarted)
+    release()
+    expect((await pruned).objects).toBeGreaterThan(0)
+    await expectSameLog(await fixture.restored(), restarted)
+  })
+
   it('keeps the replaced history restorable by time', async () => {
     const { fixture, wal, shipper } = await shippedLog()
     await fill(wal, 1)
