@@ -1,5 +1,5 @@
 import fc from 'fast-check'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { repairWal, verifyWal } from '../../src/extensions/admin/index.js'
 import { directory, openBytes } from '../helpers/open-log.js'
 import { readAll } from '../helpers/small-log.js'
@@ -64,11 +64,18 @@ const mutateAll = (image: Image, corruptions: Mutation[]) => corruptions.reduce(
 /** A directory without a manifest or segments opens as a new log. */
 const isLog = (files: Files) => [...files.keys()].some(path => path.endsWith('.wal') || path.endsWith('/manifest'))
 
+/** Returns a function for the size of the largest Buffer since. The RSS would also count the garbage of all runs. */
+function watchAllocations(): () => number {
+  const spies = (['alloc', 'allocUnsafe', 'allocUnsafeSlow'] as const).map(name => vi.spyOn(Buffer, name))
+  onTestFinished(() => void vi.restoreAllMocks())
+  return () => spies.flatMap(({ mock }) => mock.calls).reduce((largest, [size]) => Math.max(largest, size), 0)
+}
+
 describe('random corruption', () => {
   it('never silently loses or changes an entry after a clean shutdown', async () => {
     const image = await closedImage()
     const seen: Record<string, number> = {}
-    const before = process.memoryUsage.rss()
+    const largestAllocation = watchAllocations()
     await check(async corruptions => {
       const files = mutateAll(image, corruptions)
       if (!isLog(files)) return
@@ -78,7 +85,7 @@ describe('random corruption', () => {
     })
     console.log(`outcomes of random corruption: ${JSON.stringify(seen)}`)
     // A corrupt length field must not cause a large allocation.
-    expect(process.memoryUsage.rss() - before).toBeLessThan(256 * MEBIBYTE)
+    expect(largestAllocation()).toBeLessThan(4 * MEBIBYTE)
   })
 
   it('loses only entries not proven durable after a crash', async () => {
