@@ -34,6 +34,7 @@ with_wine() {
 
 # Usage: with_qemu QEMU_ARCHITECTURE ARGUMENT...
 # A binfmt_misc instance of its own (Linux 6.7 or later) lets the emulated Node.js start child processes.
+# Node.js does not run as root there. Root opens each directory of a path from / on, and qemu redirects / to QEMU_LD_PREFIX.
 with_qemu() {
   local rule
   rule=$(sed "s#/usr/libexec/.*#$at/qemu/usr/bin/qemu-$1-static:F#" "$at/qemu/usr/lib/binfmt.d/qemu-$1.conf")
@@ -41,7 +42,7 @@ with_qemu() {
   QEMU_LD_PREFIX=$at/root exec unshare --user --map-root-user --mount sh -ec '
     mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
     printf %s "$0" >/proc/sys/fs/binfmt_misc/register
-    exec "$@"' "$rule" "$at/node/bin/node" "$@"
+    exec unshare --map-user=1000 --map-group=1000 "$@"' "$rule" "$at/node/bin/node" "$@"
 }
 
 case $name in
