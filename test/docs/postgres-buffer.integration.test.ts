@@ -2,9 +2,8 @@
 import { chmodSync, renameSync, symlinkSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import pg from 'pg'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import { type PostgresServer, startPgBouncer, startPostgres } from '../examples/postgres-server.js'
+import { connectTest, type PostgresServer, startPgBouncer, startPostgres } from '../examples/postgres-server.js'
 import { startProgram } from '../helpers/program.js'
 import { readProjectFile } from '../helpers/project-files.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
@@ -15,7 +14,7 @@ const WAIT = { timeout: 60_000, interval: 10 }
 
 async function startServer(primary?: PostgresServer) {
   const server = await startPostgres(primary)
-  const pool = new pg.Pool({ connectionString: server.url }).on('error', () => {})
+  const pool = connectTest(server)
   onTestFinished(async () => {
     await pool.end()
     await server.stop()
