@@ -58,7 +58,7 @@ async function metadata() {
     const shipper = await shipWal(wal, store, { intervalMs: 3_600_000 })
     while (wal.lastIndex < segments) {
       await wal.rotate()
-      await wal.truncateBefore(await wal.append('entry'))
+      await wal.truncateBefore(await wal.append('entry'), { keepHeld: false })
       await shipper.flush()
     }
     await shipper.close()

@@ -59,7 +59,7 @@ describe('a reader that no restart can help', () => {
     const wal = await filledLog()
     const position = await wal.entryId(1)
     await wal.consumer('database').checkpoint(6)
-    await wal.truncateBefore(5)
+    await wal.truncateBefore(5, { keepHeld: false })
     const run = project(wal, 'database', { readPosition: () => position, apply: () => false })
     await expect(run).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
     await expect.poll(problems, POLL).toMatchObject([sentTo('view', 'recover-a-view')])
@@ -83,7 +83,7 @@ describe('a reader that no restart can help', () => {
   it('is a consumer whose entries were deleted', async () => {
     await using wal = await filledLog()
     await wal.consumer('mailer').checkpoint(1)
-    await wal.truncateBefore(5)
+    await wal.truncateBefore(5, { keepHeld: false })
     await expect(wal.consumer('mailer').run(() => {})).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
     await expect.poll(problems, POLL).toMatchObject([sentTo('consumer', 'recover-a-consumer')])
   })

@@ -28,7 +28,7 @@ describe.each(['binary', 'ndjson'] as const)('entryId() in a %s log', format => 
       () => reopen('/log', fs.kill({ seed: 1 })),
       () => reopen('/log', fs.crash({ seed: 0 })),
       () => wal.truncateAfter(5),
-      () => wal.truncateBefore(5),
+      () => wal.truncateBefore(5, { keepHeld: false }),
       () => wal.sync().then(() => wal.backup('/backup')),
       () => wal.close().then(() => reopen('/backup')),
       () => wal.reset(1),
@@ -58,7 +58,7 @@ describe('entryId()', () => {
     const [{ wal }, { wal: other }] = [await open(), await open()]
     await Promise.all([fill(wal, 2), fill(other, 2)])
     expect(await wal.entryId(1)).not.toBe(await other.entryId(1))
-    await wal.truncateBefore(2)
+    await wal.truncateBefore(2, { keepHeld: false })
     await expect(wal.entryId(1)).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
     await expect(wal.entryId(3)).rejects.toMatchObject({ code: 'WAL_INDEX_OUT_OF_RANGE' })
     await Promise.all([wal.close(), other.close()])

@@ -76,7 +76,7 @@ describe.each([{}, { wholeBatches: true }])('while a chunk is extended, with %j'
 
   it('a deletion of the read entries is reported', async () => {
     const { indexes, error, deliveredIndex } = await disturb(
-      ({ wal, readIndex }) => wal.truncateBefore(readIndex + 100),
+      ({ wal, readIndex }) => wal.truncateBefore(readIndex + 100, { keepHeld: false }),
       options,
     )
     expect(indexes).toEqual(range(1, deliveredIndex))

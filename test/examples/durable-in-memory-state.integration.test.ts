@@ -112,7 +112,7 @@ it('restores a backup that the writer took, and an archive', async () => {
     if (n % 10 !== 0) continue
     const { retainFrom } = await local.prune(wal, { keep: 1 })
     await shipper.waitForShipped(retainFrom - 1)
-    await wal.truncateBefore(retainFrom)
+    await wal.truncateBefore(retainFrom, { keepHeld: false })
     await local.save(wal, index, state)
   }
   await shipper.close()

@@ -36,7 +36,7 @@ async function write(): Promise<void> {
   await wal.rotate()
   await wal.append('300')
   await sumOf(wal)
-  await wal.truncateBefore(3)
+  await wal.truncateBefore(3, { keepHeld: false })
   await wal.append('4000')
   await (await shipWal(wal, directoryStore(FOLDER), { objectMaxBytes: 64 << 10, compression: 'brotli' })).close()
 }

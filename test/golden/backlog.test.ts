@@ -43,7 +43,7 @@ function copyOf(name: string) {
 describe('an archive of release 0.1 with an unfinished backlog', () => {
   if (process.env['WALRUS_GOLDEN'] === 'backlog') {
     beforeAll(async () => {
-      await write('truncated', wal => wal.truncateBefore(3))
+      await write('truncated', wal => wal.truncateBefore(3, { keepHeld: false }))
       await write('erased', wal => wal.compact({ upTo: 5 }))
     })
   }

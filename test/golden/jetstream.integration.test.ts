@@ -49,7 +49,7 @@ async function write(connection: NatsConnection): Promise<void> {
   await second.deleteKey('gone', 'tombstone')
   await queryView(second)
   await second.consumer('mail.out').checkpoint(3)
-  await second.truncateBefore(2)
+  await second.truncateBefore(2, { keepHeld: false })
   await second.append('second', { key: 'kept' })
   await second.close()
 }

@@ -13,7 +13,7 @@ export async function openFileLog<T, In>(options: MemoryWalOptions & { encoding:
     setDisk: wal.setDisk,
     resume: () => wal.resume(),
     truncateAfter: (index: number) => wal.truncateAfter(index),
-    truncateBefore: (index: number) => wal.truncateBefore(index),
+    truncateBefore: (index: number) => wal.truncateBefore(index, { keepHeld: false }),
     close: () => wal.close(),
   }
 }

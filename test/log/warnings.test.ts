@@ -27,7 +27,7 @@ describe('a consumer of a log whose first entries are gone', () => {
   ] as const)('%s', async (_, options, hasCheckpoint, expected) => {
     const { wal, warnings } = await open()
     for (const data of 'abc') await wal.append(data)
-    await wal.truncateBefore(3)
+    await wal.truncateBefore(3, { keepHeld: false })
     const consumer = wal.consumer('mailer', options)
     if (hasCheckpoint) await consumer.checkpoint(2)
     await Promise.race([consumer.run(() => {}), consumer.waitForCaughtUp()])

@@ -97,7 +97,7 @@ export function namesSuite(connect: (path: string) => Database): void {
   it('names the read model that does not fit the log', async () => {
     const { wal, build } = await setUp()
     await build('one', ['a'])
-    await wal.truncateAfter(2).then(() => wal.truncateBefore(2))
+    await wal.truncateAfter(2).then(() => wal.truncateBefore(2, { keepHeld: false }))
     await expect(build('one', ['a'])).rejects.toThrow("'one' is at entry")
     await expect(build('two', ['b'])).rejects.toThrow(
       /'two' needs entry 1.*archive.*#adopting-a-filled-table.*from: 'start'/,
@@ -116,7 +116,7 @@ export function namesSuite(connect: (path: string) => Database): void {
   it('says to keep the tables if the log lacks its first entries', async () => {
     const { wal, database, build, refusal } = await setUp()
     await build('one', ['a'])
-    await wal.truncateBefore(3)
+    await wal.truncateBefore(3, { keepHeld: false })
     const messages = [
       await refusal('one', ['a', 'b']),
       await refusal('one', ['a'], { keyPrefix: 'k' }),
@@ -155,7 +155,7 @@ export function namesSuite(connect: (path: string) => Database): void {
     const position = define('one', ['a']).readPosition()
     expect(await readFrom(position)).toHaveLength(3)
 
-    await wal.truncateBefore(2)
+    await wal.truncateBefore(2, { keepHeld: false })
     await walError(readFrom(position), 'WAL_TRUNCATED')
     await walError(wal.readable({ as: 'sse', lastEventId: position, live: false }).toArray(), 'WAL_TRUNCATED')
     await walError(readFrom(define('one', ['a']).readPosition()), 'WAL_TRUNCATED')

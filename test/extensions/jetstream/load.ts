@@ -50,7 +50,9 @@ export class Load {
     for (; !this.#isStopped; this.#truncations++) {
       await sleep(200)
       // Removes little, so that retention has work to do.
-      await wal.truncateBefore(Math.min(wal.firstIndex + 10, ...this.#delivered.map(({ length }) => length + 1)))
+      await wal.truncateBefore(Math.min(wal.firstIndex + 10, ...this.#delivered.map(({ length }) => length + 1)), {
+        keepHeld: false,
+      })
     }
   }
 

@@ -150,7 +150,7 @@ it('fails only on the hosts whose files need deleted entries', async () => {
   const first = await openWriter(nats.nc, name)
   await first.append('a').then(behind.view(first).catchUp)
   await first.appendBatch(['b', 'c']).then(current.view(first).catchUp)
-  await first.truncateBefore(3).then(() => first.close())
+  await first.truncateBefore(3, { keepHeld: false }).then(() => first.close())
 
   for (const { view } of [missing, behind]) {
     const wal = await openWriter(nats.nc, name)
@@ -201,7 +201,7 @@ it.each(['files', 'JetStream'])('tells a reader that is behind to keep its index
   await source.consumer('too-old').checkpoint(await source.append('a'))
   await source.appendBatch(['b', 'c']).then(view(source).catchUp)
   const position = view(source).readPosition()
-  await source.appendBatch(['d', 'e']).then(() => source.truncateBefore(3))
+  await source.appendBatch(['d', 'e']).then(() => source.truncateBefore(3, { keepHeld: false }))
   const copy = await (backend === 'files' ? onFiles() : openWriter(nats.nc, uniqueName(), { startIndex: 3 }))
   const { lostConsumers } = await copyWal(source, copy)
 

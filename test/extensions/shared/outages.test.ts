@@ -56,7 +56,7 @@ describe.runIf(CAN_SHARE).each(ROLES)('%s', role => {
     await eventually(() => expect(wal.status).toBe('paused'))
     async function free() {
       setDisk('ok')
-      await (what === 'disk' ? owned.resume() : owned.truncateBefore(owned.committedIndex + 1))
+      await (what === 'disk' ? owned.resume() : owned.truncateBefore(owned.committedIndex + 1, { keepHeld: false }))
     }
     return { ...log, free }
   }

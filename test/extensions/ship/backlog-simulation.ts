@@ -100,7 +100,7 @@ export class BacklogSimulation {
     const wal = this.#wal
     const choice = this.#random(14)
     if (this.#random(40) === 0) await this.#rewind()
-    else if (choice < 2) await this.#reclaim(wal.truncateBefore(await wal.firstLiveIndex()))
+    else if (choice < 2) await this.#reclaim(wal.truncateBefore(await wal.firstLiveIndex(), { keepHeld: false }))
     else if (choice < 3) this.#times.push(await this.#fixture.timestamp())
     else if (choice < 4 && this.#erases) await this.#reclaim(wal.compact())
     else {

@@ -293,7 +293,7 @@ describe('ship --once of a damaged log', () => {
     for (const data of entries(12))
       if ((await wal.append(data.padEnd(20_000), { key: 'ada' })) % 3 === 0) await wal.rotate()
     cpSync('owner', 'log', { recursive: true })
-    await (truncates ? wal.truncateBefore(3) : wal.deleteKey('ada', 'gone'))
+    await (truncates ? wal.truncateBefore(3, { keepHeld: false }) : wal.deleteKey('ada', 'gone'))
     await wal.compact({ upTo: wal.lastIndex })
     await (await shipWal(wal, directoryStore('archive'), { objectMaxBytes: 64 << 10 })).close()
     await wal.close()

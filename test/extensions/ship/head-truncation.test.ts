@@ -33,7 +33,7 @@ async function restoredStates(rotations: number, change: (wal: Wal<string>) => P
 describe.each([0, 1, 2])('a restore point that is taken during truncateBefore(), after %i rotations', rotations => {
   it('has either the deleted entries or the snapshot that replaces them', async () => {
     const states = await restoredStates(rotations, async wal => {
-      await wal.truncateBefore(await wal.append('snapshot', { key: 'k' }))
+      await wal.truncateBefore(await wal.append('snapshot', { key: 'k' }), { keepHeld: false })
     })
     // The log had this state too, between the two calls.
     states.delete('old,snapshot')
@@ -42,7 +42,7 @@ describe.each([0, 1, 2])('a restore point that is taken during truncateBefore(),
 
   it('does not have a key from both before and after its restart at version 1', async () => {
     const states = await restoredStates(rotations, async wal => {
-      await wal.truncateBefore(2)
+      await wal.truncateBefore(2, { keepHeld: false })
       await wal.append('new', { key: 'k' })
       await (internalsOf(wal)!.log as FileLog<string, string>).flushWatermark()
     })

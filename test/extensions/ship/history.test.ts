@@ -9,7 +9,7 @@ const emptyBatch = (wal: Wal<string>) => wal.appendBatch([], { producer: { id: '
 
 async function deleteAll(wal: Wal<string>): Promise<void> {
   await wal.rotate()
-  await wal.truncateBefore(wal.lastIndex + 1)
+  await wal.truncateBefore(wal.lastIndex + 1, { keepHeld: false })
 }
 
 /** Each deletes the shipped entries so that the next segment does not link to archived bytes. */
@@ -30,7 +30,7 @@ const breaks: Record<string, (wal: Wal<string>, shipper: WalShipper) => Promise<
     await fill(wal, 2)
     await wal.rotate()
     await shipEach(wal, shipper, 1)
-    await wal.truncateBefore(lastIndex + 1)
+    await wal.truncateBefore(lastIndex + 1, { keepHeld: false })
     await wal.truncateAfter(lastIndex)
   },
 }
@@ -117,7 +117,7 @@ it('restores the entries before a segment that a promoted log has uploaded again
     await wal.truncateAfter(lastIndex)
   }
   const entries = await readAll(wal)
-  await wal.truncateBefore(2)
+  await wal.truncateBefore(2, { keepHeld: false })
   await shipper.flush()
 
   const promoted = await fixture.promoted()

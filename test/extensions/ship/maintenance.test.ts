@@ -13,7 +13,7 @@ async function tenDays(options?: ShipOptions) {
   for (let day = 0; day < 10; day++) {
     fixture.clock.advance(DAY_MS)
     await wal.rotate()
-    await wal.truncateBefore(Math.max(1, wal.lastIndex - 1))
+    await wal.truncateBefore(Math.max(1, wal.lastIndex - 1), { keepHeld: false })
     await shipEach(wal, shipper, 2)
     days.push({ at: await fixture.timestamp(), entries: await readAll(wal) })
   }

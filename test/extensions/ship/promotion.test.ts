@@ -169,7 +169,7 @@ it.each([false, true])(
     const { fixture, wal, shipper, store } = await shippedLog()
     await shipEach(wal, shipper, 2)
     if (rotates) await wal.rotate()
-    await wal.truncateBefore(3)
+    await wal.truncateBefore(3, { keepHeld: false })
     await shipper.close()
 
     const fs = new SimulatedFileSystem()

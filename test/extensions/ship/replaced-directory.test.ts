@@ -47,7 +47,7 @@ describe.each([false, true])('a disk snapshot from the current epoch (empty segm
     'deletes its old segments': async (copy: Wal<string>) => {
       await fill(copy, 9)
       await copy.rotate()
-      await copy.truncateBefore(copy.lastIndex + 1)
+      await copy.truncateBefore(copy.lastIndex + 1, { keepHeld: false })
     },
   }
 

@@ -31,7 +31,7 @@ describe.each(SERVERS)('an archive on %s', { timeout: 120_000 }, program => {
     await shipper.flush()
     await expectSameLog(await fixture.restored({}, store), wal)
     const promoted = await fixture.promoted(store)
-    await promoted.truncateBefore(36)
+    await promoted.truncateBefore(36, { keepHeld: false })
     await (await shipWal(promoted, store)).close()
     expect((await pruneArchive(store, { maxAgeMs: 1 })).objects).toBeGreaterThan(0)
     await fill(wal, 3, 1_000_000)

@@ -34,7 +34,12 @@ describe('takeOver', () => {
     ['the owner appended', 6, 8, owner => fill(owner, 3)],
     ['both logs appended', 6, 8, (owner, copy) => fill(owner, 3).then(() => fill(copy, 10))],
     ['the owner replaced entries', 4, 5, owner => owner.truncateAfter(3).then(() => fill(owner, 2))],
-    ['the owner appended and deleted', 6, 8, owner => fill(owner, 3).then(() => owner.truncateBefore(9))],
+    [
+      'the owner appended and deleted',
+      6,
+      8,
+      owner => fill(owner, 3).then(() => owner.truncateBefore(9, { keepHeld: false })),
+    ],
     ['the copy was truncated', 3, 5, (_, copy) => copy.truncateAfter(2).then(() => fill(copy, 10))],
     ['the copy was reset', 1, 8, (owner, copy) => fill(owner, 3).then(() => copy.reset(100))],
     [
@@ -46,7 +51,7 @@ describe('takeOver', () => {
         await copy.reset(100)
         await fill(copy, 1)
         await copy.rotate()
-        await copy.truncateBefore(101)
+        await copy.truncateBefore(101, { keepHeld: false })
       },
     ],
     [
@@ -69,7 +74,10 @@ describe('takeOver', () => {
   })
 
   it.each<[string, Change]>([
-    ['the copy appended and deleted', (_, copy) => fill(copy, 3).then(() => copy.truncateBefore(8))],
+    [
+      'the copy appended and deleted',
+      (_, copy) => fill(copy, 3).then(() => copy.truncateBefore(8, { keepHeld: false })),
+    ],
     ['the owner only truncated', owner => owner.truncateAfter(3)],
     ['the owner only stored a checkpoint', owner => owner.consumer('mailer').checkpoint(2)],
   ])('succeeds if %s', async (_, change) => {
@@ -144,7 +152,7 @@ describe('takeOver', () => {
     await expect(shipper.flush()).rejects.toMatchObject({ code: 'WAL_FENCED' })
     await expect(fixture.ship(copy)).rejects.toMatchObject(lacks(6, 6))
     await fill(copy, 2)
-    await copy.truncateBefore(7) // Deletes the segment that shows where the copy ended.
+    await copy.truncateBefore(7, { keepHeld: false }) // Deletes the segment that shows where the copy ended.
     await expect(fixture.ship(copy)).rejects.toMatchObject(lacks(6, 6))
   })
 })

@@ -46,7 +46,7 @@ export async function logForViews(options: ShipOptions = {}) {
     },
 
     async trim(index: number) {
-      await wal.truncateBefore(index)
+      await wal.truncateBefore(index, { keepHeld: false })
       await settle()
     },
 

@@ -28,7 +28,7 @@ describe.each(FORMATS)('key versions and producers (%s)', format => {
     const { fs } = fixture
     const wal = await fixture.open({ format })
     await writeHistory(wal)
-    await wal.truncateBefore(firstIndex)
+    await wal.truncateBefore(firstIndex, { keepHeld: false })
     /** Changes one byte of `needle` in the segment that would hold entry `index`. */
     const corrupt = (index: number, needle = `<entry ${index}>`) => {
       const { path } = wal.segments().findLast(({ firstIndex }) => firstIndex <= index)!
@@ -74,7 +74,7 @@ describe.each(FORMATS)('key versions and producers (%s)', format => {
     const { fixture, wal, shipper } = await shippedLog({ format })
     await writeHistory(wal)
     await shipper.flush()
-    await wal.truncateBefore(5)
+    await wal.truncateBefore(5, { keepHeld: false })
     await shipper.flush()
     await expectContinues(await fixture.restored())
     for (const index of [6, 8, 12]) await expectContinues(await fixture.restored({ index }), index)
@@ -110,7 +110,7 @@ describe.each(FORMATS)('key versions and producers (%s)', format => {
   it('keep the sequences in every kind of copy of an emptied log', async () => {
     const { fixture, wal, repair } = await setUp()
     await wal.append('x', { producer: { id: 'busy', sequence: 13 } })
-    await wal.truncateBefore(14)
+    await wal.truncateBefore(14, { keepHeld: false })
     const copy = await fixture.open()
     await copyWal(wal, copy)
     await wal.backup('/backup')

@@ -57,7 +57,7 @@ async function exercise(): Promise<void> {
   const consumer = wal.consumer('view')
   await consumer.checkpoint(wal.lastIndex)
   await wal.truncateAfter(wal.lastIndex - 1)
-  await wal.truncateBefore(wal.firstIndex + 4)
+  await wal.truncateBefore(wal.firstIndex + 4, { keepHeld: false })
   await wal.close()
 }
 

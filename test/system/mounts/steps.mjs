@@ -108,7 +108,7 @@ export const STEPS = {
       await fill(wal, 20)
       await wal.rotate()
     }
-    await wal.truncateBefore(30)
+    await wal.truncateBefore(30, { keepHeld: false })
     await wal.truncateAfter(70)
     await fill(wal, 5)
     await check(wal, 75)

@@ -71,7 +71,7 @@ test.runIf(CAN_SHARE).each(SEEDS)('each reader delivers every entry from its sta
   async function truncateBefore(index: number): Promise<void> {
     if (retention === undefined)
       for (const entry of entries.slice(0, index - 1)) entry.endAtTruncation ??= entries.length
-    await owned.truncateBefore(index)
+    await owned.truncateBefore(index, { keepHeld: false })
   }
 
   /** No append may be in flight, so that the record says exactly where the log ends. */

@@ -237,7 +237,7 @@ export class Scene {
     this.release(index)
     if (this.hasView) this.causes.add('WAL_UNSUPPORTED')
     const call = async () => {
-      await wal.truncateBefore(index)
+      await wal.truncateBefore(index, { keepHeld: false })
       check(wal.firstIndex >= index, 'resolved before firstIndex had moved')
       oracle.claim('durable', `the entries before ${index} are gone`, log => log.firstIndex >= index)
     }

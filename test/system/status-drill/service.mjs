@@ -149,7 +149,7 @@ const commands = {
     await wal.rotate()
   },
 
-  trim: () => wal.truncateBefore(wal.lastIndex),
+  trim: () => wal.truncateBefore(wal.lastIndex, { keepHeld: false }),
   close: () => wal.close(),
 }
 

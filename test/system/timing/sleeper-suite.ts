@@ -78,8 +78,9 @@ const OPERATIONS = {
   'truncate the last entry': writer => writer.truncateAfter(writer.wal.lastIndex - 1),
   'truncate after 3': writer => writer.truncateAfter(3),
   'truncate after 1 and refill': writer => writer.truncateAfter(1).then(() => writer.append(LENGTH - 1)),
-  'truncate before 4': ({ wal }) => wal.truncateBefore(Math.min(4, wal.lastIndex + 1)),
-  'truncate before the end': ({ wal }) => wal.rotate().then(() => wal.truncateBefore(wal.lastIndex + 1)),
+  'truncate before 4': ({ wal }) => wal.truncateBefore(Math.min(4, wal.lastIndex + 1), { keepHeld: false }),
+  'truncate before the end': ({ wal }) =>
+    wal.rotate().then(() => wal.truncateBefore(wal.lastIndex + 1, { keepHeld: false })),
   'reset to 3': writer => writer.reset(3),
   'reset past the end': writer => writer.reset(writer.wal.lastIndex + 3),
   restart: writer => writer.wal.close().then(() => writer.open()),

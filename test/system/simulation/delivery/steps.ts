@@ -30,7 +30,7 @@ export function stepsOf(service: Service): Steps {
     const { firstIndex, committedIndex } = wal
     const deleted = model.between(Math.max(firstIndex, service.truncatedBefore), index - 1)
     service.truncatedBefore = Math.max(service.truncatedBefore, index)
-    await wal.truncateBefore(index)
+    await wal.truncateBefore(index, { keepHeld: false })
     if (plan.wal.retention === undefined) for (const message of deleted) message.endAtTruncation = committedIndex
   }
 

@@ -177,7 +177,7 @@ class Service {
     for (const entry of entries) this.#trimmed.set(entry.index, entry)
     const index = entries[entries.length >> 1]?.index ?? 1
     this.#cluster.trimmedBefore = Math.max(this.#cluster.trimmedBefore, index)
-    await owned.truncateBefore(index)
+    await owned.truncateBefore(index, { keepHeld: false })
   }
 
   // ---- Clients
