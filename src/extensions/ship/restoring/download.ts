@@ -181,12 +181,12 @@ export function planBytes({ segments }: Plan): number {
  * `compactedIndex`, because archived segments can predate an erasure.
  */
 export function createManifest(logId: string, copyId: string, { point, firstIndex, lastIndex }: Plan): Manifest {
-  const { format, encoding, epochs, segment, end } = point
+  const { format, encoding, epochs, segment, end, facts } = point
   // If the restored log takes the archive over, its restore points must still show the truncation.
   const endAtTruncation = Math.min(point.endAtTruncation ?? 0, lastIndex)
   const log = { logId, copyId, format, encoding, firstIndex, endAtTruncation, epochs: [...epochs], backup: true }
   // A restore point does not show whether its newest segment has producer changes, so the first writer scans it.
-  return closedManifest({ ...log, mayHaveProducers: true }, { id: segment.id, end })
+  return closedManifest({ ...log, facts, mayHaveProducers: true }, { id: segment.id, end })
 }
 
 export async function writeCheckpoints(
