@@ -1,10 +1,10 @@
-/** Unacknowledged chunks and bytes at which the streams of a process apply backpressure. */
-const WINDOW = { chunks: 2048, bytes: 4 << 20 }
+/** Unanswered requests and bytes at which the streams of a process apply backpressure. */
+const WINDOW = { requests: 2048, bytes: 4 << 20 }
 
 /** What one stream has sent and the owner has not answered. */
 export interface Unacknowledged {
-  /** Oldest first. Each resolves when its chunk has left the window. */
-  readonly chunks: Set<Promise<void>>
+  /** Oldest first. Each resolves when its request has left the window. */
+  readonly requests: Set<Promise<void>>
   bytes: number
 }
 
@@ -14,32 +14,36 @@ export interface Unacknowledged {
  * exceed the window by its harmonic series: a thousand take 7.5 times its size, plus a chunk each.
  */
 export class StreamWindow {
-  #chunks = 0
+  #requests = 0
   #bytes = 0
-  /** The streams that have unacknowledged chunks. */
+  /** The streams that have unanswered requests. */
   #senders = 0
 
-  /** Keeps a chunk in the window, and in its stream's `own`, until `answered` resolves. That promise must not reject. */
-  add(own: Unacknowledged, bytes: number, answered: Promise<unknown>): void {
+  /** Keeps a request in the window, and in its stream's `own`, until `answered` resolves. That promise must not reject. */
+  add(own: Unacknowledged, request: { readonly bytes: number }, answered: Promise<unknown>): void {
     const left: Promise<void> = answered.then(() => {
-      own.chunks.delete(left)
-      own.bytes -= bytes
-      this.#chunks--
-      this.#bytes -= bytes
-      if (own.chunks.size === 0) this.#senders--
+      own.requests.delete(left)
+      this.resize(own, -request.bytes)
+      this.#requests--
+      if (own.requests.size === 0) this.#senders--
     })
-    if (own.chunks.size === 0) this.#senders++
-    own.chunks.add(left)
+    if (own.requests.size === 0) this.#senders++
+    own.requests.add(left)
+    this.#requests++
+    this.resize(own, request.bytes)
+  }
+
+  /** Call it when a request in the window has grown by `bytes`. */
+  resize(own: Unacknowledged, bytes: number): void {
     own.bytes += bytes
-    this.#chunks++
     this.#bytes += bytes
   }
 
-  isFullFor({ chunks, bytes }: Unacknowledged): boolean {
-    return fills(this.#chunks, this.#bytes) && fills(chunks.size * this.#senders, bytes * this.#senders)
+  isFullFor({ requests, bytes }: Unacknowledged): boolean {
+    return fills(this.#requests, this.#bytes) && fills(requests.size * this.#senders, bytes * this.#senders)
   }
 }
 
-function fills(chunks: number, bytes: number): boolean {
-  return chunks >= WINDOW.chunks || bytes >= WINDOW.bytes
+function fills(requests: number, bytes: number): boolean {
+  return requests >= WINDOW.requests || bytes >= WINDOW.bytes
 }

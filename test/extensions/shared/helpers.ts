@@ -32,7 +32,7 @@ export function sharedFixture(name = 'log') {
     return wal
   }
 
-  /** An owner that holds the lock and answers reads, but never answers an append or a call. It records them in `appends`. */
+  /** An owner that holds the lock and answers reads, but never answers a write or a call. It records them in `appends`. */
   async function silentOwner(claims: Partial<Greeting> = {}) {
     const wal = await openWal(directory, { encoding: json() })
     const { logId } = internalsOf(wal)!.history
@@ -57,7 +57,7 @@ export function sharedFixture(name = 'log') {
       send({ greeting })
       readFrames<[number, Request]>(socket, Infinity, requests => {
         for (const [id, request] of requests) {
-          if (request.op === 'append' || request.op === 'call') appends.push(request)
+          if (['append', 'chunks', 'call'].includes(request.op)) appends.push(request)
           else if (request.op === 'end')
             send({ id, value: { firstIndex: 1, lastIndex: 0, watermark: { segmentId: 0, offset: 0 } } })
           else send({ id })
@@ -74,6 +74,7 @@ export function sharedFixture(name = 'log') {
     return {
       wal,
       appends,
+      chunks: () => appends.flatMap(request => (request.op === 'chunks' ? request.chunks : [])),
       crash: () => end(),
       handOver: () => end(socket => socket.write(encodeFrame(['{"goodbye":true}']))),
     }

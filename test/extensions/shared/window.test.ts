@@ -13,7 +13,7 @@ describe.runIf(CAN_SHARE)('the streams of one process', () => {
     const owner = await silentOwner()
     const wal = await share()
     const rows = Array(100).fill('x'.repeat(1 << 16))
-    const senders = () => new Set(owner.appends.map(request => request.op === 'append' && request.stream)).size
+    const senders = () => new Set(owner.appends.map(request => request.op === 'chunks' && request.stream)).size
 
     const failures: Promise<unknown>[] = []
     while (failures.length < 20) {
@@ -22,7 +22,7 @@ describe.runIf(CAN_SHARE)('the streams of one process', () => {
     }
     await turns()
     // One window has 64 of these rows.
-    expect(owner.appends.length).toBeLessThan(64 * 4.5)
+    expect(owner.chunks().length).toBeLessThan(64 * 4.5)
 
     await owner.crash()
     expect(new Set(await Promise.all(failures))).toEqual(new Set(['WAL_OUTCOME_UNKNOWN']))
@@ -32,9 +32,9 @@ describe.runIf(CAN_SHARE)('the streams of one process', () => {
     const { share, silentOwner } = sharedFixture()
     const owner = await silentOwner()
     const wal = await share()
-    const rows = Array.from({ length: 1500 }, (_, i) => i)
+    const rows = Array.from({ length: 1500 }, (_, i) => String(i).padEnd(2000))
     const piped = ['a', 'b', 'c'].map(key => pipeline(rows, wal.writable({ key })))
-    await until(() => owner.appends.length >= 2048)
+    await until(() => owner.chunks().length >= 1900)
     await Promise.all([owner.handOver(), ...piped])
     for (const key of ['a', 'b', 'c'])
       expect((await wal.replay({ key }).toArray()).map(({ data }) => data)).toEqual(rows)
