@@ -1,4 +1,5 @@
 import type { EventEmitter } from 'node:events'
+import { outsideCommand } from './command-context.js'
 import { setImmediate } from './timers.js'
 
 /**
@@ -8,7 +9,7 @@ import { setImmediate } from './timers.js'
 export function emitIsolated(emitter: EventEmitter, name: string, payload: readonly unknown[]): void {
   for (const listener of emitter.rawListeners(name)) {
     try {
-      Reflect.apply(listener, emitter, payload)
+      outsideCommand(() => Reflect.apply(listener, emitter, payload))
     } catch (error) {
       setImmediate(() => {
         throw error

@@ -1,0 +1,12 @@
+import { AsyncLocalStorage } from 'node:async_hooks'
+
+/** Has a value while the function of a command() runs, and in everything that it awaits or starts. */
+export const commandContext: AsyncLocalStorage<object | undefined> = /* @__PURE__ */ new AsyncLocalStorage()
+
+/**
+ * Runs listeners, subscribers and handlers, which serve the whole program. They would otherwise count as a part of the
+ * command that happened to start or wake them, and a load() of theirs would fail it. Other async contexts are kept.
+ */
+export function outsideCommand<Result>(run: () => Result): Result {
+  return commandContext.getStore() === undefined ? run() : commandContext.run(undefined, run)
+}
