@@ -1,5 +1,6 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { backupWal, repairWal, verifyWal } from '../../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
@@ -81,6 +82,32 @@ describe.each(['binary', 'ndjson'] as const)('backupWal() with format %s', forma
     await backupWal('/log', '/copy', { fileSystem })
     expect(wal.firstIndex).toBe(8)
     expect(await readCopy(fileSystem)).toEqual(entries(1, 8))
+  })
+
+  it.each([1, 5])('finishes if the writer deletes %i segments whenever a checkpoint is read', async count => {
+    const { fileSystem, wal } = await setUp()
+    const consumer = wal.consumer('api')
+    await consumer.checkpoint(1)
+    let isWriting = false
+    let reads = 0
+    async function replaceOldestSegments() {
+      isWriting = true
+      reads++
+      for (let i = 0; i < count; i++) {
+        for (const data of entries(wal.lastIndex + 1, wal.lastIndex + 3)) await wal.append(data)
+        await consumer.checkpoint(wal.firstIndex + 2)
+        await wal.truncateBefore(wal.firstIndex + 3)
+        await sleep(10)
+      }
+      isWriting = false
+    }
+    fileSystem.slow = ({ kind, path }) =>
+      kind === 'read' && path.startsWith('/log/consumers/') && !isWriting ? replaceOldestSegments() : undefined
+
+    const { lastIndex } = await backupWal('/log', '/copy', { fileSystem })
+    expect(reads).toBeGreaterThan(0)
+    expect(lastIndex).toBeGreaterThanOrEqual(consumer.checkpointIndex)
+    expect(await readCopy(fileSystem)).toEqual(entries(1, lastIndex))
   })
 
   it.each([2, 7])('rejects and leaves no copy if entry %i is corrupt', async index => {
