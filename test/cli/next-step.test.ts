@@ -133,6 +133,11 @@ describe('a reader that no restart can help', () => {
 })
 
 describe('a crashed writer', () => {
+  it('is not dated at its last report, after which it may have gone on working', async () => {
+    await leaveCrashed(await filledLog())
+    expect((await problems('crashed'))[0]).not.toHaveProperty('since')
+  })
+
   it('is told to start if nothing else is wrong', async () => {
     await leaveCrashed(await filledLog())
     expect(await problems('crashed')).toMatchObject([{ kind: 'crashed', next: expect.stringContaining('start it') }])

@@ -111,7 +111,7 @@ describe.concurrent('walrus-wal info', { timeout: 300_000 }, () => {
     await site.ask('append')
     await site.waitForAlarm(['view'], AT_ENTRY)
     await site.kill()
-    await site.waitForAlarm(['crashed'])
+    await site.waitForAlarm(['crashed'], { isDated: false })
     site.mend()
     await site.start({ readers: ['project'], ...PATIENT })
     await site.waitFor(QUIET)
