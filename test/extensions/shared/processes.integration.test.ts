@@ -31,11 +31,28 @@ async function start([command, ...args]: string[]) {
     child.stdin.write(`${line}\n`)
     return read()
   }
-  return { child, kill, ask, greeting: await read() }
+  return { child, kill, ask, read, exited, greeting: await read() }
 }
 
 const startMember = (directory: string) =>
   start([process.execPath, fromRoot('test/extensions/shared/member.mjs'), fromRoot('dist'), directory])
+
+it('keeps a worker with onOwner alive until close(), so that it takes over', async () => {
+  const { directory } = sharedFixture()
+  const startWorker = () =>
+    start([process.execPath, fromRoot('test/extensions/shared/standby.mjs'), fromRoot('dist'), directory])
+  const first = await startWorker()
+  expect(await first.read()).toBe('owner')
+  const standby = await startWorker()
+  // By the time that another process has started, an idle one would have exited.
+  await startWorker().then(({ kill }) => kill())
+  expect([first.child.exitCode, standby.child.exitCode]).toEqual([null, null])
+
+  await first.kill()
+  expect(await standby.read()).toBe('owner')
+  standby.child.kill('SIGTERM')
+  expect(await standby.exited).toEqual([0, null])
+})
 
 it('times out and fails health() while the owner is frozen, also in an idle process', async () => {
   const { directory, share } = sharedFixture()
