@@ -12,7 +12,7 @@ import { integerOf, objectWith, rules, secret } from '../../../core/validate.js'
 import { bisect } from '../../../util/arrays.js'
 import { isCount, isTime } from '../../../util/shape.js'
 import { type ArchiveStore, StoreError } from '../stores/store.js'
-import { prefetch, StoreClient, type StoreClientOptions } from '../stores/store-client.js'
+import { ignoreCold, prefetch, StoreClient, type StoreClientOptions } from '../stores/store-client.js'
 import type { ArchiveOptions } from '../types.js'
 import {
   type CodecOptions,
@@ -93,7 +93,10 @@ const MAX_READ_AHEAD = 32
 
 export const pad = (value: number) => String(value).padStart(16, '0')
 
-/** A compacted object sorts after its sources, so a paginated listing cannot miss both. */
+/**
+ * A compacted object sorts after its sources, so a sorted listing cannot miss both. A listing in another order can, and
+ * `Archive.refresh()` then closes the hole with another listing, or by name.
+ */
 export function objectName(first: number, last = first): string {
   return `${OBJECTS_PREFIX}${pad(last)}${first === last ? '' : `-${pad(first)}`}`
 }
@@ -355,6 +358,21 @@ export class Archive {
     return (await this.#summarize(first, last))
       .flatMap(({ extents }) => extents)
       .filter(({ sequence }) => sequence >= first && sequence <= last)
+  }
+
+  /** Like `extents()`, but only those after the newest object in cold storage, which is returned as `cold`. */
+  async warmExtents(first: number, last: number): Promise<{ extents: LocatedExtent[]; cold?: ObjectRef }> {
+    const extents = await this.extents(first, last).catch(ignoreCold)
+    if (extents !== undefined) return { extents }
+
+    // Newest first, because most of the older objects are cold too.
+    const load = async (object: ObjectRef) => ({
+      object,
+      isWarm: (await this.#summarize(object.first, object.last).catch(ignoreCold)) !== undefined,
+    })
+    for await (const { object, isWarm } of prefetch(this.range(first, last).reverse(), this.concurrency, load))
+      if (!isWarm) return { extents: await this.extents(object.last + 1, last), cold: object }
+    return { extents: await this.extents(first, last) }
   }
 
   /** The restorable points in the readable objects that overlap the sequence numbers `first` to `last`, in order. */

@@ -5,6 +5,7 @@ import { compact } from '../archive/compaction.js'
 import { unrepairedLosses } from '../archive/plan.js'
 import { ignoreJump, planPrune, prune } from '../archive/prune.js'
 import { iso } from '../archive/setbacks.js'
+import { ignoreCold } from '../stores/store-client.js'
 import type { Uploader } from './uploader.js'
 
 export interface MaintenanceConfig {
@@ -29,7 +30,10 @@ const HOUR_MS = 3_600_000
 
 /** A shipper's background work: auditing, pruning and compaction. It never delays uploads. */
 export class Maintenance {
-  /** See `Archive.oldestCopyTime()`. Advances only after a prune has deleted everything that it selected. */
+  /**
+   * See `Archive.oldestCopyTime()`. Advances only after a prune has deleted everything that it selected. Unknown while that
+   * copy is in cold storage.
+   */
   oldestCopyAt: number | undefined
   /** Why a run has failed since the last complete prune. */
   #failure: string | undefined
@@ -95,7 +99,7 @@ export class Maintenance {
     while (!this.#isCompactionPaused && this.#nextBlockEnd + BLOCK_WIDTH <= archive.lastSequence) {
       const blockEnd = this.#nextBlockEnd
       this.#nextBlockEnd += BLOCK_WIDTH
-      await compact(archive, blockEnd, limits)
+      await compact(archive, blockEnd, limits).catch(ignoreCold)
       this.#addUploads()
     }
   }
@@ -156,7 +160,8 @@ export class Maintenance {
 
   async findOldestCopy(): Promise<void> {
     const { archive, clock } = this.#config
-    this.oldestCopyAt = (await archive.withRetry(() => archive.oldestCopyTime())) ?? clock.now()
+    const find = async () => (await archive.oldestCopyTime()) ?? clock.now()
+    this.oldestCopyAt = await archive.withRetry(find).catch(ignoreCold)
   }
 
   /** Records the entries that the archive has lost and the log cannot upload again. */

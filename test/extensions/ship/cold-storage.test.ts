@@ -1,0 +1,72 @@
+// A lifecycle rule has moved old objects to a class such as Glacier. They are listed, but cannot be read.
+import { expect, it } from 'vitest'
+import { StoreError } from '../../../src/extensions/ship/index.js'
+import { health } from '../../../src/index.js'
+import { fakeLogger } from '../../helpers/fake-logger.js'
+import { expectSameLog, fill, shipEach, shippedLog } from './fixture.js'
+import type { MemoryStore } from './memory-store.js'
+
+function freeze(store: MemoryStore, names: string[]): MemoryStore {
+  store.before = ({ kind, name }) => {
+    if (kind === 'get' && names.includes(name))
+      throw new StoreError('misconfigured', `GET ${name} failed`, { status: 403, storeCode: 'InvalidObjectState' })
+  }
+  return store
+}
+
+/** Two segments, in six objects after the claim. */
+async function stoppedShipper() {
+  const { fixture, wal, store, shipper } = await shippedLog()
+  await shipEach(wal, shipper, 3)
+  await wal.rotate()
+  await shipEach(wal, shipper, 3)
+  await shipper.close()
+  return { fixture, wal, store }
+}
+
+it.each([
+  ['all but the newest object', 1, -1],
+  ['the first object', 1, 2],
+  ['the end of a sealed segment', -4, -3],
+  ['the middle of the active segment', -2, -1],
+])('restarts if %s is cold, and makes the newest state restorable without it', async (_, start, end) => {
+  const { fixture, wal, store } = await stoppedShipper()
+  const cold = store.names.slice(start, end)
+  const warnings: string[] = []
+  const logger = { ...fakeLogger().logger, warn: (_: object, message: string) => void warnings.push(message) }
+
+  const shipper = await fixture.ship(wal, { logger }, freeze(store, cold))
+  await shipEach(wal, shipper, 1)
+  await expectSameLog(await fixture.restored({}, freeze(fixture.connect(), cold)), wal)
+
+  // Compaction and the hourly audit pass over the cold objects.
+  await shipEach(wal, shipper, 40)
+  fixture.clock.advance(2 * 3_600_000)
+  await shipEach(wal, shipper, 1)
+  expect(health(wal)).toMatchObject({ ok: true })
+  await shipper.close()
+
+  await (await fixture.ship(wal, { logger })).close()
+  expect(warnings).toEqual(['archived segments are in cold storage, uploading them again'])
+  await expectSameLog(await fixture.restored(), wal)
+})
+
+it('uploads nothing again if the log has deleted the cold segments', async () => {
+  const { fixture, wal, store, shipper } = await shippedLog()
+  await shipEach(wal, shipper, 3)
+  const cold = store.names.slice(1)
+  await wal.rotate()
+  await fill(wal, 1)
+  await wal.truncateBefore(4, { keepHeld: false })
+  await shipper.close()
+
+  const restarted = await fixture.ship(wal, {}, freeze(store, cold))
+  expect(restarted.stats()).toMatchObject({ shippedIndex: 4, segmentBytes: 0 })
+})
+
+it('names the remedy if the newest object is cold, because only that shows who owns the archive', async () => {
+  const { fixture, wal, store } = await stoppedShipper()
+  freeze(store, store.names)
+  await expect(fixture.ship(wal)).rejects.toThrow('Retrieve the objects with RestoreObject')
+  await expect(fixture.restore({}, store)).rejects.toThrow('Retrieve the objects with RestoreObject')
+})
