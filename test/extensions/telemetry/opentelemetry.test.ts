@@ -66,6 +66,34 @@ describe('exportToOpenTelemetry() of walrus-wal/opentelemetry', () => {
     await wal.close()
   })
 
+  it('resolves the alert on retrying keys when their consumer is deleted', async () => {
+    const { meter, provider, collect } = createMeter()
+    await using wal = await openLog(directory)
+    exportToOpenTelemetry(wal, meter)
+    await wal.append('one', { key: 'customer-1' })
+    const consumer = wal.consumer('mailer')
+    const running = consumer.run(() => Promise.reject(new Error('down')), { concurrency: 2, onError: 'retry' })
+    const retrying = async () => (await collect()).get('walrus_consumer_retrying_keys')?.dataPoints[0]?.value
+    await expect.poll(retrying, { timeout: 20_000 }).toBe(1)
+
+    await Promise.all([consumer.close(), running])
+    await wal.deleteConsumer('mailer')
+    expect(await retrying()).toBe(0)
+    await provider.shutdown()
+  })
+
+  it('does not make a collection skip the export that follows a stopped one', async () => {
+    const { meter, provider, collect } = createMeter()
+    await using wal = await openLog(directory)
+    const stop = exportToOpenTelemetry(wal, meter)
+    await collect()
+    stop()
+    exportToOpenTelemetry(wal, meter)
+    const points = (await collect()).get('walrus_status')!.dataPoints
+    expect(points.find(({ attributes }) => attributes['status'] === 'open')?.value).toBe(1)
+    await provider.shutdown()
+  })
+
   it('reports the position of a follower', async () => {
     const { meter, provider, collect } = createMeter()
     const wal = await openLog(directory)
