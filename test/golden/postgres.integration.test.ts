@@ -2,7 +2,6 @@ import { cpSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
 import { openWal } from '../../src/index.js'
-import { endOtherSessions } from '../examples/postgres-server.js'
 import { usePostgres } from '../extensions/postgres/harness.js'
 import { fromRoot } from '../helpers/project.js'
 import { readProjectFile } from '../helpers/project-files.js'
@@ -15,7 +14,7 @@ import { tempDirectory } from '../helpers/temp-directory.js'
 const FOLDER = fromRoot('test', 'golden', 'format-0.1-postgres')
 const DUMP = `DROP TABLE numbers; ${readFileSync(join(FOLDER, 'dump.sql'), 'utf8')}`
 
-const { site, logOptions, start, sql, column, deliver } = usePostgres()
+const { logOptions, start, sql, column, deliver } = usePostgres()
 
 async function openGoldenLog() {
   const directory = tempDirectory('golden')
@@ -55,8 +54,6 @@ it('creates the tables of release 0.1, and so does the SQL of the reference', as
   const { stop } = start()
   await deliver(1)
   await stop()
-  // The server may still be running a periodic read of the position, which could deadlock with the DROP.
-  await endOtherSessions(site.pool)
   const created = await column(SCHEMA)
 
   const documented = readProjectFile('docs/reference/views.md')

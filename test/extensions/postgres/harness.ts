@@ -38,7 +38,7 @@ export function usePostgres() {
 
   function logOptions() {
     const into = (lines: string[]) => (fields: object, message: string) =>
-      void lines.push(`${message}: ${Object(fields).err?.message ?? Object(fields).index}`)
+      void lines.push(`${message}: ${Object(fields).err?.message ?? Object(fields).error ?? Object(fields).index}`)
     const logger = { debug() {}, info() {}, warn: into(site.warnings), error: into(site.errors) }
     return { encoding: json<number>(), logger }
   }
