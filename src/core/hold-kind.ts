@@ -9,7 +9,7 @@ const SHIPPER_PREFIX = 'walrus.shipper.'
 
 /**
  * - `'consumer'`: a consumer or a projection. It is the only kind that `retention.holdForConsumers: false` turns off.
- * - `'view'`: a scanLog() view. It is the only kind that stops a truncateBefore() without `keepHeld`.
+ * - `'view'`: a scanLog() view. It is the only kind that stops a truncateBefore() with `keepHeld: false`.
  * - `'shipper'`: the checkpoint that a shipper leaves behind.
  */
 export type StoredHoldKind = 'consumer' | 'view' | 'shipper'
