@@ -20,6 +20,7 @@ describe.skipIf(process.platform === 'win32').each(['Application Support', "ada'
     async function createLog(): Promise<string> {
       await using wal = await openWal(directory, { encoding: text() })
       for (const data of ['first', 'second', 'third']) await wal.append(data)
+      await wal.rotate() // Damage in the active segment would already fail the open.
       return wal.segments()[0]!.path
     }
 
