@@ -220,7 +220,7 @@ it('names a consumer in the first line while only one of its keys is retrying', 
   const delivered: string[] = []
   const send = ([entry]: readonly { key?: string | undefined }[]) =>
     entry!.key === 'bad' ? Promise.reject(new Error('refused')) : void delivered.push(entry!.key!)
-  void wal.consumer('hooks').run(send, { onError: 'retry', concurrency: 2 })
+  void wal.consumer('hooks').run(send, { onError: 'retry', concurrency: 2, maxAgeMs: 60_000 })
   await wal.append('entry', { key: 'bad' })
   await expect.poll(() => wal.consumers(), POLL).toMatchObject([{ retryingKeys: 1 }])
   await wal.append('entry', { key: 'good' })
