@@ -19,8 +19,8 @@ describe('package.json', () => {
     expect(readFileSync(fromRoot('CHANGELOG.md'), 'utf8')).toContain(`\n## [${manifest.version}]\n`)
   })
 
-  it('accepts any version of RxJS, because npm rejects a prerelease for every other range', () => {
-    expect(manifest.peerDependencies.rxjs).toBe('*')
+  it('accepts only RxJS 7, because walrus-wal/rxjs cannot be imported with version 9', () => {
+    expect(manifest.peerDependencies.rxjs).toBe('^7.8.0')
   })
 
   it('installs no dependency that has an install script', () => {
