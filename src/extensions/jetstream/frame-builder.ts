@@ -107,6 +107,10 @@ export class FrameBuilder extends CommitBuilder<PendingFrames> {
     return this.#limits.messageBytes >= 4 * MAX_LETTER_HEADER_BYTES
   }
 
+  protected assertStorable(payloads: readonly Uint8Array[]): void {
+    this.#batchBytes(payloads, false)
+  }
+
   #batchBytes(payloads: readonly Uint8Array[], inTransaction: boolean): number {
     const { messageBytes } = this.#limits
     let total = 0

@@ -83,14 +83,14 @@ export const since = (...times: number[]) => clock.now - Math.max(...times)
 export const never = () => new Promise<never>(() => {})
 export const productTimers = () => queue.filter(timer => timer.isProduct && timer.callback !== undefined)
 
-function startInterval(callback: () => void, delayMs: number): { cancel(): void } {
+function startInterval(callback: () => void, delayMs: number): { cancel(): void; unref(): void } {
   const schedule = () => new Timer(Math.max(1, delayMs), tick, true)
   let timer = schedule()
   function tick(): void {
     timer = schedule()
     callback()
   }
-  return { cancel: () => timer.cancel() }
+  return { cancel: () => timer.cancel(), unref() {} }
 }
 
 /**
