@@ -10,6 +10,7 @@ import { scan } from './scan/application.js'
 import { snapshots } from './snapshots/application.js'
 import { sweep } from './sweep/application.js'
 import { tails } from './tails/application.js'
+import { updates } from './updates/application.js'
 import { replaceFeedScheduler } from './world/feeds.js'
 
 const APPLICATIONS: Record<string, Application<object>> = {
@@ -23,6 +24,7 @@ const APPLICATIONS: Record<string, Application<object>> = {
   scan,
   sweep,
   tails,
+  updates,
 }
 
 export function applicationOf(name: string): Application<object> {
