@@ -1,0 +1,24 @@
+import { expect, test, vi } from 'vitest'
+import { StoredKeyTable } from '../../../src/codec/metadata/key-table.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { openLog } from '../../helpers/open-log.js'
+import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
+
+test('keys() decodes only the keys with its prefix, and reads many buckets at once', async () => {
+  const fileSystem = new SimulatedFileSystem()
+  {
+    await using wal = await openLog('/log', { fileSystem })
+    await wal.appendEntries(Array.from({ length: 10_000 }, (_, i) => ({ data: '', key: `zürich-${i}` })))
+    await wal.rotate()
+  }
+  const counting = new CountingFileSystem(fileSystem)
+  await using wal = await openLog('/log', { fileSystem: counting.fileSystem })
+  using pages = vi.spyOn(StoredKeyTable.prototype, 'keys')
+  counting.clear()
+
+  expect(await wal.keys({ keyPrefix: 'zürich-777' }).toArray()).toHaveLength(11)
+  expect(pages.mock.results.flatMap(({ value }) => value.keys)).toHaveLength(11)
+  // The table has 313 buckets.
+  expect(counting.calls(/^read.*\.keys$/)).toBeGreaterThan(0)
+  expect(counting.calls(/^read.*\.keys$/)).toBeLessThan(40)
+})
