@@ -18,6 +18,7 @@ import { producers } from './producers.mjs'
 import { reasons } from './reasons.mjs'
 import { recorder } from './recorder.mjs'
 import { service } from './service.mjs'
+import { shop } from './shop.mjs'
 import { stalls } from './stalls.mjs'
 import { state } from './state.mjs'
 import { sustained } from './sustained.mjs'
@@ -54,6 +55,7 @@ export const workloads = Object.entries({
   buffer,
   trickle,
   state,
+  shop,
   examples,
   reasons,
   producers,
