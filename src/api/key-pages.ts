@@ -1,0 +1,184 @@
+import type { ReadableLog } from '../core/backend.js'
+import { isDeletion } from '../core/deletions.js'
+import type { IndexBounds } from '../core/keys.js'
+import type { EntryMetadata } from '../core/types/entries.js'
+import { bisect } from '../util/arrays.js'
+import { systemClock } from '../util/clock.js'
+
+/** How many times more keys a scan lists than the previous one of the same caller. */
+const GROWTH = 16
+/** These two bound the memory: the keys of one read-ahead, and the callers that can page at the same time. */
+const MAX_KEYS = 1 << 18
+const MAX_READ_AHEADS = 4
+/** A read-ahead that no page has used for this long is freed. */
+const IDLE_MS = 10_000
+/** With more new entries than this, scanning the index again is faster than reading them. */
+const MAX_NEW_ENTRIES = 32_768
+
+export interface KeyQuery {
+  readonly keyPrefix: string
+  readonly after: string | undefined
+  readonly limit: number
+}
+
+type PageQuery = KeyQuery & { readonly after: string }
+type KeyedLog = Pick<ReadableLog<unknown>, 'cursor' | 'keyIndex' | 'onEnd' | 'onTailTruncation'>
+
+interface KeySource {
+  committedRange(): IndexBounds
+  /** Answers a query from the key index. */
+  scan(query: KeyQuery, range: IndexBounds): Promise<string[]>
+}
+
+/**
+ * Answers the queries of keys(). The key index is hashed, so a scan reads all of it however few keys are wanted. A page
+ * that continues another therefore lists more keys than it needs, and keeps them for the next pages.
+ */
+export class KeyPages {
+  readonly #log: KeyedLog
+  readonly #source: KeySource
+  /** Those that no page is using, each with the function that cancels its timer. The least recently used is first. */
+  readonly #idle = new Map<ReadAhead, () => void>()
+
+  constructor(log: KeyedLog, source: KeySource) {
+    this.#log = log
+    this.#source = source
+    log.onEnd(() => {
+      for (const ahead of this.#idle.keys()) this.#take(ahead).close()
+    })
+  }
+
+  /** The result is that of a scan, whether or not it comes from a read-ahead. */
+  async list(query: KeyQuery): Promise<string[]> {
+    const range = this.#source.committedRange()
+    const { after, limit } = query
+    if (after === undefined || limit === 0 || limit >= MAX_KEYS) return this.#source.scan(query, range)
+
+    const page = { ...query, after }
+    const found = [...this.#idle.keys()].find(ahead => ahead.isContinuedBy(page))
+    let ahead = found && this.#take(found)
+    const isCurrent = ahead !== undefined && (await ahead.update(range))
+    if (ahead === undefined || !isCurrent || !ahead.covers(page)) {
+      ahead?.close()
+      const size = Math.min(MAX_KEYS, GROWTH * Math.max(limit, isCurrent ? ahead!.size : 0))
+      ahead = await ReadAhead.scan(this.#log, { ...page, limit: size }, this.#source)
+    }
+
+    const keys = ahead.page(page)
+    if (keys.length < limit) ahead.close()
+    else this.#keep(ahead)
+    return keys
+  }
+
+  #keep(ahead: ReadAhead): void {
+    const cancelTimer = systemClock.setTimer(() => this.#take(ahead).close(), IDLE_MS)
+    this.#idle.set(ahead, cancelTimer)
+    const [oldest] = this.#idle.keys()
+    if (this.#idle.size > MAX_READ_AHEADS) this.#take(oldest!).close()
+  }
+
+  #take(ahead: ReadAhead): ReadAhead {
+    this.#idle.get(ahead)!()
+    this.#idle.delete(ahead)
+    return ahead
+  }
+}
+
+/** All keys of a log that have a prefix and lie between two bounds, in order. */
+class ReadAhead {
+  readonly close: () => void
+  readonly #log: KeyedLog
+  readonly #query: PageQuery
+  #range: IndexBounds
+  #keys: string[] = []
+  /** The upper bound, inclusive. Undefined if the scan has listed all remaining keys. */
+  #lastKey: string | undefined
+  #wasTruncated = false
+
+  private constructor(log: KeyedLog, query: PageQuery, range: IndexBounds) {
+    this.#log = log
+    this.#query = query
+    this.#range = range
+    this.close = log.onTailTruncation(() => void (this.#wasTruncated = true))
+  }
+
+  static async scan(log: KeyedLog, query: PageQuery, source: KeySource): Promise<ReadAhead> {
+    // No truncation may come between taking the range and subscribing.
+    const range = source.committedRange()
+    const ahead = new ReadAhead(log, query, range)
+    try {
+      ahead.#keys = await source.scan(query, range)
+    } catch (error) {
+      ahead.close()
+      throw error
+    }
+    ahead.#lastKey = ahead.#keys[query.limit - 1]
+    return ahead
+  }
+
+  /** The number of keys that its scan has asked for. */
+  get size(): number {
+    return this.#query.limit
+  }
+
+  isContinuedBy({ keyPrefix, after }: PageQuery): boolean {
+    return keyPrefix === this.#query.keyPrefix && after >= this.#query.after && this.#reaches(after)
+  }
+
+  covers({ after, limit }: PageQuery): boolean {
+    return this.#lastKey === undefined || this.#countUpTo(after) + limit <= this.#keys.length
+  }
+
+  page({ after, limit }: PageQuery): string[] {
+    const start = this.#countUpTo(after)
+    return this.#keys.slice(start, start + limit)
+  }
+
+  /** Applies the entries that were appended since. Resolves to false if only a new scan can tell the keys of `range`. */
+  async update(range: IndexBounds): Promise<boolean> {
+    const { firstIndex, lastIndex } = this.#range
+    const newEntries = range.lastIndex - lastIndex
+    if (range.firstIndex !== firstIndex || newEntries < 0 || newEntries > MAX_NEW_ENTRIES) return false
+    try {
+      // Fails where a scan would, as on a replicated log that another writer has taken over.
+      await this.#log.keyIndex.query(() => undefined)
+      if (newEntries > 0 && !this.#wasTruncated) await this.#applyEntries(lastIndex + 1, range.lastIndex)
+    } catch {
+      // The scan does not need these entries, and reports any problem that concerns it.
+      return false
+    }
+    this.#range = range
+    return !this.#wasTruncated
+  }
+
+  async #applyEntries(from: number, to: number): Promise<void> {
+    // A filter that accepts nothing sees each entry, and no payload is decoded.
+    const filterMetadata = (entry: EntryMetadata) => {
+      this.#apply(entry)
+      return false
+    }
+    const cursor = this.#log.cursor({ live: false, from, to, filterMetadata })
+    try {
+      while ((await cursor.next()) !== undefined);
+    } finally {
+      cursor.close()
+    }
+  }
+
+  #apply(entry: EntryMetadata): void {
+    const { key } = entry
+    if (!key?.startsWith(this.#query.keyPrefix) || key <= this.#query.after || !this.#reaches(key)) return
+    const end = this.#countUpTo(key)
+    const isListed = this.#keys[end - 1] === key
+    if (isListed && isDeletion(entry)) this.#keys.splice(end - 1, 1)
+    else if (!isListed && !isDeletion(entry)) this.#keys.splice(end, 0, key)
+  }
+
+  #reaches(key: string): boolean {
+    return this.#lastKey === undefined || key <= this.#lastKey
+  }
+
+  #countUpTo(key: string): number {
+    return bisect(0, this.#keys.length, at => this.#keys[at]! > key)
+  }
+}
