@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 
-const root = fileURLToPath(new URL('../../..', import.meta.url))
+export const root = fileURLToPath(new URL('../../..', import.meta.url))
 const NODE_MAJOR = Number.parseInt(process.versions.node, 10)
 export const here = fileURLToPath(new URL('.', import.meta.url))
 

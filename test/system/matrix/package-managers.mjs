@@ -1,6 +1,8 @@
-// Installs the tarball with each package manager's default settings, and opens a log without the flock command.
+// Installs the tarball with each package manager's default settings, and the last commit from its git URL. Then opens a
+// log without the flock command.
 import { mkdirSync } from 'node:fs'
-import { Project, report, run } from './lib.mjs'
+import { pathToFileURL } from 'node:url'
+import { Project, report, root, run } from './lib.mjs'
 
 const tools = ['pnpm@12.31.0', 'yarn1@npm:yarn@1.22.22', 'yarn4@npm:@yarnpkg/cli-dist@4.19.0', 'bun@1']
 const project = new Project(tools, { scripts: ['pnpm', 'bun'] })
@@ -44,9 +46,11 @@ function check(name, install, { start = [node], variables } = {}) {
 // Otherwise the programs would also find the packages of the outer project.
 project.removePackages('walrus-wal', '@koromix')
 const { tarball } = project
+const gitUrl = `git+${pathToFileURL(root)}`
 
 await report('package managers', [
   ['npm', () => check('npm', ['npm', 'install', '--no-audit', '--no-fund', tarball])],
+  ['npm from git', () => check('npm-git', ['npm', 'install', '--no-audit', '--no-fund', gitUrl])],
   ['pnpm', () => check('pnpm', [project.bin('pnpm'), 'add', tarball, '--store-dir', project.path('store')])],
   ['Yarn 1', () => check('yarn1', [...yarn(1), 'add', `file:${tarball}`, '--cache-folder', project.path('cache')])],
   [

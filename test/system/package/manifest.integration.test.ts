@@ -19,6 +19,11 @@ describe('package.json', () => {
     expect(readFileSync(fromRoot('CHANGELOG.md'), 'utf8')).toContain(`\n## [${manifest.version}]\n`)
   })
 
+  it('has no script that npm counts as an install script of a tarball', () => {
+    for (const name of ['preinstall', 'install', 'postinstall', 'prepare'])
+      expect(manifest.scripts).not.toHaveProperty(name)
+  })
+
   it('accepts only RxJS 7, because walrus-wal/rxjs cannot be imported with version 9', () => {
     expect(manifest.peerDependencies.rxjs).toBe('^7.8.0')
   })
