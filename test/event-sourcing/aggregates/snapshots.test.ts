@@ -1,6 +1,7 @@
 import { cpSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { internalsOf } from '../../../src/core/internals.js'
 import { resize } from '../../../src/core/tuning.js'
 import { openMemoryWal, SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { Random } from '../../../src/extensions/testing/simulation/random.js'
@@ -458,6 +459,8 @@ describe('storing', () => {
   it('gives its space to the entries once the log has retention.maxBytes', async () => {
     const fs = new SimulatedFileSystem()
     const first = await open(fs)
+    // Only a log from 0.1.0 can have stored states without being known as an event store.
+    vi.spyOn(internalsOf(first)!.log.writer!, 'recordFacts').mockResolvedValue()
     await aggregates(first, { initial: () => 0, evolve: () => 1, snapshots: 's' }).update('k', () => times(100, 1))
     await first.close()
     expect(files(fs)).toHaveLength(1)

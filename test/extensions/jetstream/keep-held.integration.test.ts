@@ -24,6 +24,16 @@ describe('truncateBefore() with keepHeld', () => {
     }
   })
 
+  it('is needed to pass a consumer that another process has only just stored', async () => {
+    const name = uniqueName()
+    const wal = await openWriter(nats.nc, name)
+    await fill(wal, 10)
+    await (await openFollower(nats.nc, name)).consumer('remote').checkpoint(4)
+    expect(await rejection(wal.truncateBefore(11))).toMatchObject({ heldBy: ["consumer 'remote'"] })
+    await wal.truncateBefore(5)
+    expect(wal.firstIndex).toBe(5)
+  })
+
   it('keeps every entry for a listed consumer that has no checkpoint, as firstLiveIndex() does', async () => {
     const wal = await openWriter(nats.nc, uniqueName(), { retention: { maxAgeMs: 1e9, holdForConsumers: ['mirror'] } })
     await wal.append('deleted', { key: 'k' })

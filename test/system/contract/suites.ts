@@ -22,6 +22,7 @@ import { eventSuite } from './event-suite.js'
 import type { FixtureFactory, SimulatedFixtureFactory } from './fixture.js'
 import { followSuite } from './follow-suite.js'
 import { headersSuite } from './headers-suite.js'
+import { holdsSuite } from './holds-suite.js'
 import { ingestionSuite } from './ingestion-suite.js'
 import { keepHeldSuite } from './keep-held-suite.js'
 import { keyCursorSuite } from './key-cursor-suite.js'
@@ -57,6 +58,7 @@ export function basicSuites(createFixture: FixtureFactory): void {
   resumeSuite(createFixture)
   reverseSuite(createFixture)
   consumerSuite(createFixture)
+  holdsSuite(createFixture)
   concurrentReadersSuite(createFixture)
   followSuite(createFixture)
   asyncContextSuite(createFixture)
