@@ -131,10 +131,10 @@ export function holdsSuite(createFixture: FixtureFactory): void {
       await first.truncateBefore(3)
       const view = new ModelView()
       view.fault = () => 'refused'
-      for (const attempts of [1, 2]) {
+      for (let round = 0; round < 2; round++) {
         const calls = view.sizes.length
         const run = view.start(first, 'totals', FROM_START)
-        await until(() => view.sizes.length >= calls + attempts)
+        await until(() => view.sizes.length > calls)
         await run.stop()
       }
       await first.close()

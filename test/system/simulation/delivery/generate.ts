@@ -331,7 +331,7 @@ class Generator {
       seek: { consumer, fraction: random.pick(fraction, fraction, 1) },
       waitForProcessed: { consumer },
       compact: { ignoresHolds: random.maybe(0.4, true) },
-      truncateBefore: { fraction },
+      truncateBefore: { fraction, sparesFirst: fraction < 0.5 },
       truncateAfter: { count: random.below(40) },
       reset: { gap: random.maybe(0.6, 0, 50) },
       backup: { stallsMs: random.maybe(0.7, 100 * SECOND) },

@@ -96,7 +96,8 @@ export interface Actions {
   waitForProcessed: { consumer: string }
   rotate: object
   compact: { ignoresHolds?: boolean | undefined }
-  truncateBefore: { fraction: number }
+  /** With `sparesFirst`, it passes `keepHeld: false` only after a refusal. */
+  truncateBefore: { fraction: number; sparesFirst?: boolean | undefined }
   truncateAfter: { count: number }
   /** The next index is 1, or this far past the end. */
   reset: { gap?: number | undefined }

@@ -1,4 +1,5 @@
 import { copyWal } from '../../../../src/extensions/admin/index.js'
+import type { WalError } from '../../../../src/index.js'
 import { json, openWal } from '../../../../src/index.js'
 import { allows } from '../exceptions.js'
 import { after, clock, MINUTE, SECOND, sleep } from '../time.js'
@@ -26,12 +27,29 @@ export function stepsOf(service: Service): Steps {
     (options: T) =>
       service.isUp && step(options)
 
-  async function truncateBefore(wal: Service['wal'], index: number): Promise<void> {
+  async function truncateBefore(wal: Service['wal'], index: number, sparesFirst = false): Promise<void> {
     const { firstIndex, committedIndex } = wal
     const deleted = model.between(Math.max(firstIndex, service.truncatedBefore), index - 1)
     service.truncatedBefore = Math.max(service.truncatedBefore, index)
-    await wal.truncateBefore(index, { keepHeld: false })
+    await (sparesFirst ? truncateSparingFirst(wal, index) : wal.truncateBefore(index, { keepHeld: false }))
     if (plan.wal.retention === undefined) for (const message of deleted) message.endAtTruncation = committedIndex
+  }
+
+  /** Tries without `keepHeld` first, which must pass no consumer that retention would wait for. */
+  async function truncateSparingFirst(wal: Service['wal'], index: number): Promise<void> {
+    const isHeld = (name: string) => service.consumers.some(consumer => consumer.name === name && consumer.isHeld)
+    const behind = () =>
+      wal.consumers().filter(info => isHeld(info.name) && wal.committedIndex - info.lagEntries + 1 < index)
+    const behindAtCall = index > wal.firstIndex ? behind() : []
+    try {
+      await wal.truncateBefore(index)
+    } catch (error) {
+      if ((error as WalError).code !== 'WAL_UNSUPPORTED') throw error
+      return wal.truncateBefore(index, { keepHeld: false })
+    }
+    for (const { name, checkpointIndex } of behind())
+      if (behindAtCall.some(before => before.name === name && before.checkpointIndex === checkpointIndex))
+        service.run.alarm('truncation-passes-consumer', `'${name}' is at ${checkpointIndex}, before ${index}`)
   }
 
   function clockStep({ byMs }: Actions['clockStep']): void {
@@ -166,9 +184,9 @@ export function stepsOf(service: Service): Steps {
         if (message.index! >= wal.firstIndex) message.erasedAt ??= clock.now
     }),
 
-    truncateBefore: whileUp(({ fraction }) => {
+    truncateBefore: whileUp(({ fraction, sparesFirst }) => {
       const index = indexAt(fraction)
-      return service.attempt('truncateBefore', () => truncateBefore(service.wal, index))
+      return service.attempt('truncateBefore', () => truncateBefore(service.wal, index, sparesFirst))
     }),
 
     trimDeleted: whileUp(() => {
