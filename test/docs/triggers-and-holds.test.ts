@@ -49,7 +49,7 @@ describe('a triggered rotation under backpressure', () => {
   }
 
   function byDataEvent(...laterStages: Transform[]): Setup {
-    const source = Readable.from(rows).pause()
+    const source = Readable.from(rows)
     return { trigger: daysOf(source), stages: [source, ...laterStages] }
   }
 
@@ -74,7 +74,6 @@ describe('a triggered rotation under backpressure', () => {
   it.each([
     ["the 'data' event of the last stream", () => byDataEvent()],
     ['a generator that is the last stage', () => bySubject(generator)],
-    ['a Readable inside fromEvent()', () => byReadable(events => fromEvent(events, 'data'))],
   ])('is exact from %s', async (_, setup) => {
     expect(await segmentStarts(setup())).toEqual(DAY_STARTS)
   })
@@ -98,7 +97,7 @@ describe('a triggered rotation under backpressure', () => {
   })
 
   it('is exact if it fires for every record, and leaves no backpressure behind', async () => {
-    const source = Readable.from(rows).pause()
+    const source = Readable.from(rows)
     const wal = await open(fromEvent(source, 'data'))
     await pipeline(source, wal.writable({ producer: { id: 'rows' } }))
     expect(wal.segments()).toHaveLength(rows.length)
@@ -123,19 +122,35 @@ describe('a triggered rotation under backpressure', () => {
   })
 
   it.each([
-    { isPaused: true, stored: 2 },
-    { isPaused: false, stored: 1 },
-  ])('stores $stored of 2 rows if the source has isPaused: $isPaused', async ({ isPaused, stored }) => {
+    ['directly', () => []],
+    ['through a stream', () => [through()]],
+    ['through a generator', () => [generator(() => undefined)]],
+  ])("does not start a source whose 'data' it listens to, which is later piped in %s", async (_, stages) => {
     const source = through()
-    if (isPaused) source.pause()
     source.write(rows[0])
     const wal = await open(daysOf(source))
     await turns()
 
-    const piping = pipeline(source, wal.writable())
+    const piping = pipeline([source, ...stages(), wal.writable()] as NodeJS.ReadWriteStream[])
     source.end(rows[1])
     await piping
-    expect(wal.lastIndex).toBe(stored)
+    expect(wal.lastIndex).toBe(2)
+  })
+
+  it('starts a stream that serves only the trigger after the first commit', async () => {
+    const events = through()
+    const wal = await open(fromEvent(events, 'data'))
+    await wal.append(rows[0])
+    events.write('new day')
+    await expect.poll(() => wal.segments().length).toBe(2)
+  })
+
+  it('refuses a source that the program itself has let flow', async () => {
+    const source = through().on('data', () => undefined)
+    source.write(rows[0])
+    const wal = await open(new Subject())
+    await turns()
+    await expect(pipeline(source, wal.writable())).rejects.toThrow('already flowing')
   })
 })
 
