@@ -23,14 +23,14 @@ describe('a truncation behind appends that lack space', () => {
     await expect(wal[call](1)).rejects.toMatchObject({ code: 'WAL_NO_SPACE', heldBy: ["consumer 'uplink'"] })
     expect(wal).toMatchObject({ status: 'paused', firstIndex: 1, lastIndex: 300 })
 
-    await wal.truncateBefore(301)
+    await wal.truncateBefore(301, { keepHeld: false })
     await wal.reset(1)
     expect(await wal.append('next')).toBe(1)
   })
 
   it('truncateBefore() frees the space for the entries that it waits for', async () => {
     const wal = await overfull()
-    await wal.truncateBefore(300)
+    await wal.truncateBefore(300, { keepHeld: false })
     expect(wal).toMatchObject({ firstIndex: 300, committedIndex: 300 })
   })
 })

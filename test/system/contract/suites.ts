@@ -122,7 +122,7 @@ function controlledLogs(createFixture: SimulatedFixtureFactory) {
       setDisk: fixture.setDisk,
       resume: () => wal.resume(),
       truncateAfter: (index: number) => wal.truncateAfter(index),
-      truncateBefore: (index: number) => wal.truncateBefore(index),
+      truncateBefore: (index: number) => wal.truncateBefore(index, { keepHeld: false }),
       close: () => wal.close(),
     }
   }
