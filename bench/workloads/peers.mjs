@@ -12,12 +12,15 @@ import { payloads, random, times } from '../lib/data.mjs'
 import { loadFlights } from '../lib/records.mjs'
 import { stores } from '../lib/stores.mjs'
 import { commandContender, histories } from './commands.mjs'
+import { drainMemory } from './drain-memory.mjs'
 import { lineJobs } from './lines.mjs'
 import { newestEntry } from './newest-entry.mjs'
 import { oldGeneration } from './old-generation.mjs'
 import { programJobs } from './programs.mjs'
+import { reversePage } from './reverse-page.mjs'
 import { serviceJob } from './service.mjs'
-import { serviceMemory } from './service-memory.mjs'
+import { longServiceMemory, serviceMemory } from './service-memory.mjs'
+import { sharedPipeline } from './shared-pipeline.mjs'
 import { pipedRequestsJob, steadyStateJob } from './small-writes.mjs'
 
 const COLD_START = fileURLToPath(new URL('../lib/cold-start.mjs', import.meta.url))
@@ -261,6 +264,8 @@ export const jobs = [
 
 export const footprint = [
   serviceMemory,
+  longServiceMemory,
+  drainMemory,
   oldGeneration,
   {
     name: 'recovery',
@@ -299,6 +304,8 @@ export const peers = [
   { name: 'replay', title: '`replay({ copy: true }).chunks()`, bytes', ...readWorkload('bytes', replay) },
   { name: 'get-bytes', title: 'Random `getSync()`, bytes', ...readWorkload('bytes', getRandom) },
   newestEntry,
+  reversePage,
+  sharedPipeline,
   { name: 'first-append', title: 'Import, create and first append', ...coldStartWorkload(0) },
   { name: 'start-memory', title: 'Memory added by import, open and one append', target: 3.1, ...startMemoryWorkload() },
 ]

@@ -1,6 +1,6 @@
-// The peak memory of lib/upload-service.mjs, above that of an empty Node.js process.
+// The peak memory of lib/upload-service.mjs, as a whole process. V8 grows its heap as a run goes on, so it has two lengths.
 import assert from 'node:assert/strict'
-import { execFileSync, fork } from 'node:child_process'
+import { fork } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
 import { mkdtempSync, readFileSync } from 'node:fs'
@@ -41,8 +41,8 @@ async function receiveEvents(feed, count) {
   feed.destroy()
 }
 
-async function measurePeak(name, { root, directory, scaled }) {
-  const count = LINES_PER_UPLOAD * scaled(5000)
+async function measurePeak(name, uploads, { root, directory, scaled }) {
+  const count = LINES_PER_UPLOAD * scaled(uploads)
   const service = fork(SERVICE, [name, root, mkdtempSync(join(directory, 'run-'))], { execArgv: [] })
   service.on('exit', code => assert.equal(code, 0, 'The service has failed'))
   const [port] = await once(service, 'message')
@@ -54,12 +54,10 @@ async function measurePeak(name, { root, directory, scaled }) {
   const peak = peakMiB(readFileSync(`/proc/${service.pid}/status`))
   service.disconnect()
   await once(service, 'exit')
-  return peak - peakMiB(execFileSync(process.execPath, ['-p', "fs.readFileSync('/proc/self/status', 'utf8')"]))
+  return peak
 }
 
-export const serviceMemory = {
-  name: 'service-memory',
-  title: 'Peak memory of a service with uploads, a view, a consumer and a feed',
+const afterUploads = uploads => ({
   unit: 'MiB',
   warmUpMs: 0,
   async skip({ root }) {
@@ -69,7 +67,20 @@ export const serviceMemory = {
     return !('atomicWritable' in wal) && 'needs atomicWritable()'
   },
   contenders: {
-    'walrus-wal': context => () => measurePeak('walrus-wal', context),
-    SQLite: context => () => measurePeak('SQLite', context),
+    'walrus-wal': context => () => measurePeak('walrus-wal', uploads, context),
+    SQLite: context => () => measurePeak('SQLite', uploads, context),
   },
+})
+
+export const serviceMemory = {
+  name: 'service-memory',
+  title: 'Peak memory of a whole service with a view, a consumer and a feed, after 5,000 uploads',
+  ...afterUploads(5000),
+}
+
+export const longServiceMemory = {
+  name: 'service-memory-long',
+  title: 'The same after 40,000 uploads',
+  maxRounds: 2,
+  ...afterUploads(40_000),
 }
