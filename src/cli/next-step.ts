@@ -26,7 +26,7 @@ const STEPS: Record<Problem['kind'], Step> = {
     'the-disk-is-full',
   ],
   'max-bytes': [
-    'Get the reader running, unless it is retired. If the disk has room, you can also restart with a higher maxBytes.',
+    'Follow the advice of the message, unless it names a reader that is retired. If the disk has room, you can also restart with a higher maxBytes.',
     'the-log-has-reached-maxbytes',
   ],
   corrupt: ['Run "walrus-wal verify", which changes nothing.', 'a-segment-is-corrupt'],
