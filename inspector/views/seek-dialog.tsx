@@ -1,63 +1,88 @@
 import { useEffect, useRef, useState } from 'preact/hooks'
+import type { SeekEffect } from '../../src/extensions/admin/consumer-changes.js'
 import { errorMessage, request } from '../api.js'
+import { Alert } from '../components.jsx'
 import { formatCount, plural } from '../format.js'
-import type { Consumer, State } from '../types.js'
 
 interface SeekDialogProps {
-  consumer: Consumer
-  state: State
-  onDone: () => void
+  name: string
+  initial: number
+  /** Gets a description of the seek, if there was one. */
+  onDone: (confirmation?: string) => void
 }
 
-/** Shows which entries a seek would skip or redeliver before applying it. */
-export function SeekDialog({ consumer, state, onDone }: SeekDialogProps) {
+/** Shows what the server says that a seek would skip or redeliver, before applying it. */
+export function SeekDialog({ name, initial, onDone }: SeekDialogProps) {
   const dialog = useRef<HTMLDialogElement>(null)
-  const [to, setTo] = useState(String(consumer.checkpointIndex + 1))
-  const [isConfirming, setConfirming] = useState(false)
-  const [error, setError] = useState<string>()
+  const [to, setTo] = useState(String(initial))
+  const [{ preview, error }, setResult] = useState<{ preview?: SeekEffect & { to: string }; error?: string }>({})
+  const [isSeeking, setSeeking] = useState(false)
   useEffect(() => dialog.current?.showModal(), [])
-  const submit = async (event: Event) => {
+  const fail = (cause: unknown) => setResult({ error: errorMessage(cause) })
+  const effect = preview?.to === to ? preview : undefined
+
+  const showPreview = (event: Event) => {
     event.preventDefault()
-    if (!isConfirming) return setConfirming(true)
-    try {
-      await request('POST', 'seek', { consumer: consumer.name, to: to.trim() })
-      onDone()
-    } catch (reason) {
-      setError(errorMessage(reason))
-    }
+    request<SeekEffect>('GET', 'seek', { consumer: name, to }).then(
+      found => setResult({ preview: { ...found, to } }),
+      fail,
+    )
   }
+  const confirm = () => {
+    setSeeking(true)
+    request<SeekEffect>('POST', 'seek', { consumer: name, to })
+      .then(
+        done => onDone(`${name} resumes at entry ${formatCount(done.nextIndex)}. ${describeSeek(done, 'done')}`),
+        fail,
+      )
+      .finally(() => setSeeking(false))
+  }
+  // The summary and its button appear below Continue, which stays in place and keeps the focus. So neither a double
+  // click nor a second Enter can confirm.
   return (
-    <dialog ref={dialog} onClose={onDone} aria-label={`Seek ${consumer.name}`}>
-      <form onSubmit={submit}>
-        <h2>Seek {consumer.name}</h2>
+    <dialog ref={dialog} class="seek" onClose={() => onDone()} aria-label={`Seek ${name}`}>
+      <form onSubmit={showPreview}>
+        <h2>Seek {name}</h2>
         <label>
           Next entry (an index, start or end){' '}
           <input
             required
             pattern="[1-9][0-9]*|start|end"
             value={to}
-            disabled={isConfirming}
             onInput={event => setTo(event.currentTarget.value)}
           />
         </label>
-        {isConfirming && <p class="warn">{describeSeek(consumer.checkpointIndex + 1, to.trim(), state)}</p>}
-        {error && <p class="bad">{error}</p>}
         <div class="controls">
-          <button type="submit" class="primary">
-            {isConfirming ? 'Confirm seek' : 'Continue'}
+          <button type="submit" class={effect ? '' : 'primary'}>
+            Continue
           </button>
-          <button type="button" onClick={onDone}>
+          <button type="button" onClick={() => onDone()}>
             Cancel
           </button>
         </div>
       </form>
+      <Alert>{error}</Alert>
+      {effect && (
+        <>
+          <p class="warn" data-testid="effect">
+            {[describeSeek(effect, 'planned'), ...effect.warnings].join(' ')}
+          </p>
+          <button type="button" class="primary" disabled={isSeeking} onClick={confirm}>
+            Confirm seek
+          </button>
+        </>
+      )}
     </dialog>
   )
 }
 
-function describeSeek(next: number, target: string, { firstIndex = 1, committedIndex = 0 }: State): string {
-  const to = target === 'start' ? firstIndex : target === 'end' ? committedIndex + 1 : Number(target)
-  if (to === next) return 'The checkpoint will not change.'
-  const range = `${formatCount(Math.min(to, next))} to ${formatCount(Math.max(to, next) - 1)}`
-  return `${plural(Math.abs(to - next), 'entry', 'entries')} (${range}) will be ${to < next ? 'redelivered' : 'skipped'}.`
+function describeSeek({ formerIndex, nextIndex }: SeekEffect, phase: 'planned' | 'done'): string {
+  if (nextIndex === formerIndex) return 'No entry is skipped.'
+  const [first, last] = [Math.min(nextIndex, formerIndex), Math.max(nextIndex, formerIndex) - 1]
+  const isOne = first === last
+  const entries = isOne
+    ? `Entry ${formatCount(first)}`
+    : `${plural(last - first + 1, 'entry', 'entries')} (${formatCount(first)} to ${formatCount(last)})`
+  if (nextIndex < formerIndex) return `${entries} will be redelivered.`
+  return `${entries} ${phase === 'planned' ? 'will be' : isOne ? 'was' : 'were'} skipped.`
 }

@@ -30,7 +30,10 @@ export function summarizeError(error: unknown): StoredFailure['error'] {
   }
 }
 
-export type ConsumerStatus = Pick<ConsumerInfo, 'state' | 'error' | 'since' | 'failedIndex' | 'lastFailedIndex'>
+export type ConsumerStatus = Pick<
+  ConsumerInfo,
+  'state' | 'error' | 'since' | 'failedIndex' | 'lastFailedIndex' | 'isolate'
+>
 
 /** The keys that were retrying when a checkpoint was stored. The hint has only the indexes of their entries. */
 export function storedRetries(position: Position | undefined): Pick<ConsumerInfo, 'retryingKeys' | 'retries'> {
@@ -38,18 +41,34 @@ export function storedRetries(position: Position | undefined): Pick<ConsumerInfo
   return indexes.length === 0 ? {} : { retryingKeys: indexes.length, retries: indexes.map(index => ({ index })) }
 }
 
-export const MAY_BE_LATER_ENTRY = 'The cause can also be a later entry of the same chunk.'
+type Failure = Pick<ConsumerInfo, 'error' | 'since' | 'failedIndex' | 'lastFailedIndex' | 'retries'>
 
-export function stoppedStatus({ error, since, index, lastIndex }: StoredFailure): ConsumerStatus {
+/** A consumer whose other keys succeed has no error of its own. That of its oldest retrying key then stands in. */
+export function withOldestRetry<Info extends Failure>(info: Info): Info {
+  const oldest = info.retries?.find(({ error }) => error !== undefined)
+  if (info.error !== undefined || oldest === undefined) return info
+  return { ...info, error: oldest.error, failedIndex: oldest.index, since: oldest.since }
+}
+
+/** A store keeps these fields with the failure, and does not interpret them. */
+export interface RunFailure extends StoredFailure {
+  /** Set if the run was still retrying this error when its program stopped it. The consumer is then idle. */
+  readonly wasRetrying?: true | undefined
+  /** Set if the next run must pass these entries one per call, so that its failure names a single entry. */
+  readonly isolate?: true | undefined
+}
+
+export function stoppedStatus({ error, since, index, lastIndex, wasRetrying, isolate }: RunFailure): ConsumerStatus {
   // The original stack is not stored, and one that points here would mislead.
   const { message, ...fields } = error
   const revived = defineFields(new Error(message), fields)
   revived.stack = `${error.name}: ${message}`
   return {
-    state: 'stopped',
+    state: wasRetrying ? 'idle' : 'stopped',
     error: revived,
     since,
     ...(index !== undefined && { failedIndex: index }),
     ...(lastIndex !== undefined && { lastFailedIndex: lastIndex }),
+    ...(isolate && { isolate }),
   }
 }

@@ -200,7 +200,7 @@ it('blames no entry of a chunk once the entries of a stopped consumer are delete
     await consumer.checkpoint(2)
     await expect(consumer.run(() => Promise.reject(new Error('Refused')))).rejects.toThrow()
   }
-  expect((await problems())[0]?.message).toContain('later entry')
+  expect((await problems())[0]?.message).toContain('the entries 3 to 4')
   await walrus('trim log --before 7 --force')
   expect((await problems())[0]?.message).toMatch(/Unprocessed entries were deleted(?!.*later entry)/)
 })

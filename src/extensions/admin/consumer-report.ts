@@ -1,19 +1,17 @@
-// Describes and seeks consumers for the CLI and the inspector.
+// Describes consumers for the CLI and the inspector.
 
+import { withOldestRetry } from '../../checkpoints/status.js'
 import type { WriterReport } from '../../codec/metadata/health-block.js'
 import { describeError, WalError } from '../../core/errors.js'
-import { reportedKind, viewOfHold } from '../../core/hold-kind.js'
+import { reportedKind } from '../../core/hold-kind.js'
 import type { ConsumerInfo, RetryingKey } from '../../core/types/consumers.js'
 import type { WalBase } from '../../core/types/log.js'
 import type { WriterInfo } from '../../core/types/reports.js'
-import { STUCK_VIEW, VIEW_RECOVERY, viewAdviceForFiles } from '../../core/view-advice.js'
+import { VIEW_RECOVERY } from '../../core/view-advice.js'
 import { systemClock } from '../../util/clock.js'
-import { withClosing } from '../../util/promises.js'
 import { timestampAfter } from './stored-entries.js'
 
-const CONSUMER_RECOVERY = 'walrus-wal/docs/operations/runbook.md#recover-a-consumer'
-
-export type SeekTarget = number | 'start' | 'end'
+export const CONSUMER_RECOVERY = 'walrus-wal/docs/operations/runbook.md#recover-a-consumer'
 
 /** A consumer of another process has the state `'unknown'` unless it has recorded a failure, or its writer has reported it. */
 export type InspectedConsumer = Omit<ConsumerInfo, 'state' | 'active'> & {
@@ -54,7 +52,7 @@ export function externalConsumer(
     reportedKind(consumer) === 'view'
       ? `If its view does not start, see ${VIEW_RECOVERY}`
       : `Before you seek the consumer, see ${CONSUMER_RECOVERY}`
-  const { failedIndex, lastFailedIndex, since, ...rest } = consumer
+  const { failedIndex, lastFailedIndex, isolate, since, ...rest } = consumer
   return { ...rest, state: 'stopped', error: new WalError('WAL_TRUNCATED', `${loss} ${advice}`) }
 }
 
@@ -83,28 +81,64 @@ export async function withLagTimes(
 
 type WithErrorText<T> = Omit<T, 'error'> & { error?: string }
 
+export type ConsumerReport = WithErrorText<Omit<InspectedConsumer, 'retries'>> & {
+  retries?: WithErrorText<RetryingKey>[]
+  step?: FailureStep
+}
+
 /** Replaces the errors with their messages, because JSON.stringify() turns an Error into `{}`. */
-export function consumerReport({
-  retries,
-  ...consumer
-}: InspectedConsumer): WithErrorText<Omit<InspectedConsumer, 'retries'>> & { retries?: WithErrorText<RetryingKey>[] } {
-  return { ...withErrorText(consumer), ...(retries && { retries: retries.map(withErrorText) }) }
+export function consumerReport(inspected: InspectedConsumer): ConsumerReport {
+  const { retries, ...consumer } = withOldestRetry(inspected)
+  const step = failureStep(inspected)
+  return { ...withErrorText(consumer), ...(retries && { retries: retries.map(withErrorText) }), ...(step && { step }) }
 }
 
 function withErrorText<T extends { error?: unknown }>({ error, ...rest }: T): WithErrorText<T> {
   return error === undefined ? rest : { ...rest, error: describeError(error) }
 }
 
-/** A view has its own position. Moving its checkpoint would skip nothing, and let retention delete what the view needs. */
-export function assertCanSeek({ name, isProjection }: Pick<ConsumerInfo, 'name' | 'isProjection'>): void {
-  const view = viewOfHold(name)
-  if (view !== undefined) throw new WalError('WAL_UNSUPPORTED', viewAdviceForFiles(view))
-  if (!isProjection) return
-  const message = `'${name}' belongs to a projection, whose position is in its database, so a seek would skip nothing. Nothing was changed. See ${STUCK_VIEW}`
-  throw new WalError('WAL_UNSUPPORTED', message)
+/** Adds what each consumer was retrying when its writer died, which only the writer's last report has. */
+export function withLastRetries(
+  consumers: InspectedConsumer[],
+  writer: WriterInfo,
+  lastReport: WriterReport | undefined,
+): InspectedConsumer[] {
+  if (writer.state !== 'crashed') return consumers
+  const reports = new Map(lastReport?.consumers.map(reported => [reported.name, reported]))
+  return consumers.map(consumer => {
+    const { state, error, failedIndex = 0, lastFailedIndex, since } = reports.get(consumer.name) ?? {}
+    // The report can be a second older than the checkpoint.
+    const isUnfinished = state !== 'stopped' && failedIndex > consumer.checkpointIndex
+    if (consumer.error !== undefined || error === undefined || !isUnfinished) return consumer
+    return { ...consumer, error, failedIndex, ...(lastFailedIndex && { lastFailedIndex }), ...(since && { since }) }
+  })
 }
 
-export async function seekConsumer(reader: WalBase<unknown>, name: string, to: SeekTarget): Promise<void> {
-  assertCanSeek(reader.consumers().find(consumer => consumer.name === name) ?? { name })
-  await withClosing(reader.consumer(name), consumer => consumer.seek(to))
+/**
+ * What an operator can do about the entries of a consumer's error.
+ *
+ * - `'isolate'`: the call had several entries, so the cause must be found first.
+ * - `'restart'`: that was requested, and the next run finds it.
+ * - `'skip'`: the entry is known.
+ * - `'passed'`: a seek has moved past them, and the error lasts only until the next run.
+ */
+export type FailureStep = 'isolate' | 'restart' | 'skip' | 'passed'
+
+/** These are about the log, and skipping an entry is no remedy. */
+const LOG_ERRORS: readonly unknown[] = [
+  'WAL_IO',
+  'WAL_NO_SPACE',
+  'WAL_CORRUPT',
+  'WAL_TRUNCATED',
+  'WAL_MISMATCH',
+  'WAL_FAILED',
+]
+
+function failureStep(consumer: InspectedConsumer): FailureStep | undefined {
+  const { state, error, checkpointIndex, failedIndex, lastFailedIndex, isolate, retryingKeys } = consumer
+  if (failedIndex === undefined || retryingKeys !== undefined || reportedKind(consumer) !== 'consumer') return undefined
+  if (LOG_ERRORS.includes(Object.getOwnPropertyDescriptor(Object(error), 'code')?.value)) return undefined
+  if ((lastFailedIndex ?? failedIndex) <= checkpointIndex) return state === 'retrying' ? undefined : 'passed'
+  if (lastFailedIndex === undefined) return 'skip'
+  return isolate ? 'restart' : 'isolate'
 }

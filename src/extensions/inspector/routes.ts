@@ -1,7 +1,9 @@
 import { brotliDecompressSync } from 'node:zlib'
 import { WalError } from '../../core/errors.js'
+import { isolateFailure, previewSeek, type SeekTarget, seekConsumer } from '../admin/consumer-changes.js'
 import { FilterError } from '../admin/filter.js'
 import { findAsset } from './assets.js'
+import { changeConsumer, consumerToChange } from './changes.js'
 import { exportEntries, indexAt, listEntries, MAX_PAGE_ENTRIES, readEntry, readRows, searchEntries } from './entries.js'
 import { HttpError, type HttpRequest, type HttpResponse, jsonResponse, textResponse } from './http.js'
 import { listKeys } from './keys.js'
@@ -22,11 +24,15 @@ const routes: Readonly<Record<string, Route>> = {
   'GET api/keys': ({ log }, query) => listKeys(log.reader, query.get('prefix') ?? '', query.get('after') ?? ''),
   'GET api/versions': async ({ log }, query) => {
     const key = query.get('key') ?? ''
-    return { key, ...(await log.reader.versions(key)) }
+    return { key, ...(await log.reader.versions(key)), firstIndex: log.reader.firstIndex }
   },
   'POST api/verify': ({ verification }) => verification.start(),
   'DELETE api/verify': ({ verification }) => verification.stop(),
-  'POST api/seek': seek,
+  'GET api/seek': async (config, query) =>
+    previewSeek(config.log.reader, await consumerToChange(config, query.get('consumer')), targetParam(query)),
+  'POST api/seek': (config, query) =>
+    changeConsumer(config, query.get('consumer'), (wal, consumer) => seekConsumer(wal, consumer, targetParam(query))),
+  'POST api/isolate': (config, query) => changeConsumer(config, query.get('consumer'), isolateFailure),
 }
 
 /** Routes an authorized request. Errors from the log become 409 responses. */
@@ -57,14 +63,9 @@ function serveAsset({ method, path, redirect, header }: HttpRequest): HttpRespon
   return { status: 200, headers, body: brotliDecompressSync(asset.brotli) }
 }
 
-async function seek({ log, options }: StateConfig, query: URLSearchParams): Promise<void> {
-  if (!options.allowChanges || log.seek === undefined)
-    throw new HttpError(403, 'The inspector is read-only. Restart it with allowChanges (--allow-changes).')
-  const name = query.get('consumer') ?? ''
+function targetParam(query: URLSearchParams): SeekTarget {
   const to = query.get('to')
-  const consumers = await log.consumers()
-  if (!consumers.some(consumer => consumer.name === name)) throw new HttpError(404, `There is no consumer '${name}'.`)
-  await log.seek(name, to === 'start' || to === 'end' ? to : numberParam(query, 'to'))
+  return to === 'start' || to === 'end' ? to : numberParam(query, 'to')
 }
 
 function scanParams(query: URLSearchParams, defaultLimit: number) {

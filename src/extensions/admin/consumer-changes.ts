@@ -1,0 +1,135 @@
+// The changes that the CLI and the inspector make to a consumer, and the rules of the runbook that limit them.
+
+import { type RunFailure, summarizeError } from '../../checkpoints/status.js'
+import type { ConsumerPosition } from '../../core/backend.js'
+import { WalError } from '../../core/errors.js'
+import { viewOfHold } from '../../core/hold-kind.js'
+import { internalsOf } from '../../core/internals.js'
+import type { ConsumerInfo } from '../../core/types/consumers.js'
+import type { WalBase } from '../../core/types/log.js'
+import { STUCK_VIEW, viewAdviceForFiles } from '../../core/view-advice.js'
+import { withClosing } from '../../util/promises.js'
+import { CONSUMER_RECOVERY, consumerReport, type InspectedConsumer } from './consumer-report.js'
+
+const SKIP_AN_ENTRY = 'walrus-wal/docs/operations/runbook.md#skip-an-entry'
+
+export type SeekTarget = number | 'start' | 'end'
+
+export interface SeekEffect {
+  /** The entry at which the consumer resumes. */
+  nextIndex: number
+  /** Where it would resume without the seek. Entries that the log has deleted do not count. */
+  formerIndex: number
+  /** What the distance between the two does not show. */
+  warnings: string[]
+}
+
+/** A view has its own position. Moving its checkpoint would skip nothing, and let retention delete what the view needs. */
+export function assertCanSeek({ name, isProjection }: Pick<ConsumerInfo, 'name' | 'isProjection'>): void {
+  const view = viewOfHold(name)
+  if (view !== undefined) throw new WalError('WAL_UNSUPPORTED', viewAdviceForFiles(view))
+  if (isProjection)
+    throw refusal(
+      `'${name}' belongs to a projection, whose position is in its database, so a seek would skip nothing.`,
+      STUCK_VIEW,
+    )
+}
+
+/** Changes nothing, so `reader` can be a follower. Throws if the seek is refused. */
+export async function previewSeek(
+  reader: WalBase<unknown>,
+  consumer: InspectedConsumer,
+  to: SeekTarget,
+): Promise<SeekEffect> {
+  assertCanSeek(consumer)
+  const { name } = consumer
+  const stored = (await internalsOf(reader)!.consumers.storedPositions()).find(position => position.name === name)
+  const { firstIndex, committedIndex } = reader
+  // The process that runs the consumer is ahead of the store. Any other can have an outdated `consumer`.
+  const own = reader.consumers().find(info => info.name === name && info.active)
+  const checkpointIndex = own?.checkpointIndex ?? stored?.index ?? consumer.checkpointIndex
+  const nextIndex = resolveTarget(to, reader)
+  const formerIndex = Math.max(checkpointIndex + 1, firstIndex)
+
+  if (to === 'end' && (checkpointIndex > committedIndex || stored?.loss?.code === 'WAL_MISMATCH')) {
+    const problem = `The checkpoint of '${name}' does not fit this log, so a seek to the end would skip entries that it has never seen. Seek to an index.`
+    throw refusal(problem, CONSUMER_RECOVERY)
+  }
+  // A consumer whose entries are gone has no other way forward, and 'end' gives up every key on purpose.
+  const isRecovery = stored?.loss !== undefined || checkpointIndex + 1 < firstIndex
+  const hasUnfinishedKeys = stored?.position?.hint !== undefined || own?.retryingKeys !== undefined
+  if (hasUnfinishedKeys && nextIndex > formerIndex && to !== 'end' && !isRecovery) {
+    const problem = `'${name}' ran with concurrency, so a seek would skip the unfinished entries of other keys, and repeat finished ones. To pass one entry, have onError return 'skip' for it.`
+    throw refusal(problem, SKIP_AN_ENTRY)
+  }
+
+  const move = { nextIndex, formerIndex }
+  return { ...move, warnings: [...checkpointWarnings(stored, move), ...rangeWarnings(consumer, move)] }
+}
+
+export async function seekConsumer(
+  wal: WalBase<unknown>,
+  consumer: InspectedConsumer,
+  to: SeekTarget,
+): Promise<SeekEffect> {
+  const effect = await previewSeek(wal, consumer, to)
+  // After a truncation, a seek can refuse the index of the end, but never 'end' itself.
+  await withClosing(wal.consumer(consumer.name), handle => handle.seek(to))
+  return effect
+}
+
+/** Makes the consumer's next run pass the entries of its failed call one at a time. It skips nothing. */
+export async function isolateFailure(wal: WalBase<unknown>, consumer: InspectedConsumer): Promise<void> {
+  assertCanIsolate(consumer)
+  const { name, state, error, failedIndex: index, lastFailedIndex: lastIndex, since = 0 } = consumer
+  // After a crash, only the last report has the error of a retry, and opening the log has replaced that report.
+  const failure: RunFailure = {
+    error: summarizeError(error),
+    index,
+    lastIndex,
+    since,
+    ...(state !== 'stopped' && { wasRetrying: true }),
+  }
+  await internalsOf(wal)!.consumers.isolateFailure(name, failure)
+}
+
+export function assertCanIsolate(consumer: InspectedConsumer): void {
+  const { step } = consumerReport(consumer)
+  if (step !== 'isolate' && step !== 'restart')
+    throw refusal(`The handler of '${consumer.name}' has no failed call with several entries.`, SKIP_AN_ENTRY)
+}
+
+function resolveTarget(to: SeekTarget, { firstIndex, committedIndex }: WalBase<unknown>): number {
+  if (to === 'start') return firstIndex
+  if (to === 'end') return committedIndex + 1
+  if (to >= firstIndex && to <= committedIndex + 1) return to
+  const bound = to < firstIndex ? `starts at ${firstIndex}` : `ends at ${committedIndex}`
+  const message = `The log ${bound}. The next entry must be between ${firstIndex} and ${committedIndex + 1}, got ${to}.`
+  throw new WalError('WAL_INDEX_OUT_OF_RANGE', message)
+}
+
+type Move = Omit<SeekEffect, 'warnings'>
+
+function checkpointWarnings(stored: ConsumerPosition | undefined, { nextIndex }: Move): string[] {
+  if (stored === undefined) return []
+  if (stored.position === undefined)
+    return [`The old checkpoint is unusable. Every entry from ${nextIndex} on is delivered, and none before it.`]
+
+  const { hint } = stored.position
+  if (hint === undefined) return []
+  const lastRead = hint.position.index
+  const warning = `It ran with concurrency, and has finished some of the entries ${stored.index + 1} to ${lastRead}.`
+  if (nextIndex > lastRead) return [`${warning} The others are skipped, whatever their key.`]
+  return [`${warning} Those from ${Math.max(nextIndex, stored.index + 1)} on are delivered again.`]
+}
+
+function rangeWarnings({ failedIndex = 0, lastFailedIndex = 0 }: InspectedConsumer, move: Move): string[] {
+  if (move.nextIndex <= Math.max(move.formerIndex, failedIndex) || lastFailedIndex < move.formerIndex) return []
+  return [
+    `Any of the entries ${failedIndex} to ${lastFailedIndex} can have caused the error, so this can skip good entries, and miss the failing one.`,
+  ]
+}
+
+function refusal(problem: string, page: string): WalError {
+  return new WalError('WAL_UNSUPPORTED', `${problem} Nothing was changed. See ${page}`)
+}
