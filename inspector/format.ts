@@ -37,6 +37,7 @@ export function formatTime(time: number | undefined): string {
 /** Parses an ISO 8601 date or time, in the selected time zone unless it has an offset. Returns NaN if invalid. */
 export function parseTime(text: string): number {
   const [, date, time = '00:00', offset] = /^(\d{4}-\d\d-\d\d)(?:[T ]([\d:.]+)(Z|[+-][\d:]+)?)?$/.exec(text) ?? []
-  if (date === undefined) return Number.NaN
+  // Date.parse() would turn February 30 into a day in March.
+  if (date === undefined || !new Date(date).toJSON()?.startsWith(date)) return Number.NaN
   return Date.parse(`${date}T${time}${offset ?? (preferences.zone === 'UTC' ? 'Z' : '')}`)
 }

@@ -5,6 +5,8 @@ interface Versions {
   key: string
   first: number
   last: number
+  /** Of the log. The versions of the entries before it were removed by retention, and not by a deletion. */
+  firstIndex: number
 }
 
 /** The versions of a key that are not deleted, reloaded when the log changes. Undefined while they are unknown. */

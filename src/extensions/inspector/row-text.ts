@@ -1,0 +1,15 @@
+// The page and the search share these, so that a search finds what a row shows.
+
+import { escapeControls } from '../../util/printable.js'
+
+const JSON_ESCAPE = /\\(?:u[\da-fA-F]{4}|["\\/bfnrt])/g
+
+/** One line, in which control characters are visible. */
+export function rowText(text: string): string {
+  return escapeControls(text.replace(/[ \t\r\n]+/g, ' '))
+}
+
+/** A column shows a JSON string without its escapes. */
+export function withoutJsonEscapes(text: string): string {
+  return text.replace(JSON_ESCAPE, sequence => JSON.parse(`"${sequence}"`))
+}
