@@ -297,7 +297,7 @@ describe('a view in PostgreSQL', () => {
   it('lacks only the deleted entries after the last remedy', async () => {
     await restoreOldDump()
     await pool.query(remedyOf('no copy has them', PART))
-    await shell('npx walrus-wal consumers delete sales postgres --yes')
+    await shell('npx walrus-wal consumers delete sales postgres')
     await deliver('sales', 'postgres', { from: 'start' })
     expect(await numbers()).toEqual([...range(1, 10), ...range(21, 40)])
   })
@@ -343,7 +343,7 @@ describe('a view in PostgreSQL', () => {
 
     expect(sectionOf('Set a position in PostgreSQL')).toContain('If the log starts at N + 1, store `NULL`')
     await pool.query("INSERT INTO walrus_position VALUES ('postgres', NULL)")
-    await shell('npx walrus-wal consumers delete sales postgres --yes')
+    await shell('npx walrus-wal consumers delete sales postgres')
     await deliver('sales', 'postgres', { from: 'start' })
     expect(await numbers()).toEqual(range(1, 20))
   })
