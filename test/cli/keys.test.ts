@@ -63,7 +63,10 @@ it('stores each line once when append --producer is rerun', async () => {
 
 it('leaves an unterminated last line for the next run of append --producer', async () => {
   const append = (input: string, flags = '') => walrus(`append log --producer import${flags}`, input)
-  expect(await append('plum\npe')).toMatchObject({ status: 0, err: expect.stringContaining('line 2 has no newline') })
+  expect(await append('plum\npe')).toMatchObject({
+    status: 0,
+    err: expect.stringContaining('last line has no newline'),
+  })
   expect(await append('plum\npear\nfi', ' --unterminated error')).toMatchObject({ status: 1 })
   expect((await append('plum\npear\nfig', ' --unterminated keep')).status).toBe(0)
   expect((await walrus('append log', 'kiwi')).status).toBe(0)

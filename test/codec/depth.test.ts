@@ -1,6 +1,6 @@
 import { serialize } from 'node:v8'
 import { describe, expect, test } from 'vitest'
-import { payloadConverter } from '../../src/cli/append.js'
+import { payloadConverter } from '../../src/cli/records.js'
 import { encodeData } from '../../src/codec/encodings/encoding.js'
 import { isJsonTooDeep, MAX_DEPTH, TOO_DEEP } from '../../src/core/depth.js'
 import { copyWal } from '../../src/extensions/admin/index.js'

@@ -1,0 +1,116 @@
+import { mkdirSync } from 'node:fs'
+import { Readable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import { gzipSync } from 'node:zlib'
+import { describe, expect, it } from 'vitest'
+import { z } from 'zod'
+import { backupWal, repairWal } from '../../src/extensions/admin/index.js'
+import { bytes, type Encoding, json, openWal, structured, text } from '../../src/index.js'
+import { useWorkingDirectory, walrus } from './in-process.js'
+
+useWorkingDirectory()
+
+const ENCODINGS = { json: json(), text: text(), structured: structured() } as Record<string, Encoding<unknown>>
+
+async function stored(directory: string, encoding: string): Promise<unknown[]> {
+  await using wal = await openWal(directory, { encoding: ENCODINGS[encoding]! })
+  return (await wal.replay().toArray()).map(({ data }) => data)
+}
+
+describe('a file as Windows saves it', () => {
+  it.each([
+    ['json', '\ufeff{"n":1}\r\n\r\n{"n":2}\r\n\r\n', [{ n: 1 }, { n: 2 }]],
+    ['text', '\ufeffcity;n\r\n"Köln";5', ['city;n', '"Köln";5']],
+    ['structured', '\ufeffone\r\ntwo\r\n', ['one', 'two']],
+  ])('gives the same %s entries through the command and the library', async (encoding, file, expected) => {
+    expect((await walrus(`append command --encoding ${encoding}`, file)).status).toBe(0)
+    {
+      await using wal = await openWal('library', { encoding: ENCODINGS[encoding]! })
+      await pipeline(Readable.from([Buffer.from(file)]), wal.writable({ input: 'lines' }))
+    }
+    expect([await stored('command', encoding), await stored('library', encoding)]).toEqual([expected, expected])
+  })
+})
+
+it.each([
+  ['gzip', gzipSync('{"n":1}\n'), /line 1.*gzip/],
+  ['UTF-16', Buffer.from('\ufeff{"n":1}\r\n', 'utf16le'), /line 1.*UTF-16/],
+  ['indented JSON', '[\n  1\n]\n', /line 1.*indented/],
+  ['an error after blank lines', '1\n\n\n{\n', /line 4: The line is not valid JSON/],
+])('names the cause and the line for %s', async (_, file, message) => {
+  const outcome = await walrus('append log --encoding json', file)
+  expect(outcome).toMatchObject({ status: 1, err: expect.stringMatching(message) })
+})
+
+describe('an integer that would print differently', () => {
+  const record = '{"mask":-9223372036854775808}'
+  const frame = Buffer.concat([Buffer.of(0, 0, 0, record.length), Buffer.from(record)])
+
+  it.each([
+    ['', `${record}\n`],
+    [' --length-prefixed', frame],
+  ])('is refused by append%s, and the advised flag keeps its digits', async (flag, input) => {
+    const refusal = { status: 1, err: expect.stringContaining('--lossy') }
+    expect(await walrus(`append log --encoding json${flag}`, input)).toMatchObject(refusal)
+    expect((await walrus(`append log --lossy${flag}`, input)).status).toBe(0)
+    expect((await walrus('cat log --format raw')).out).toBe(`${record}\n`)
+  })
+})
+
+describe('a log with a schema', () => {
+  const encoding = json({ schema: z.object({ n: z.number() }) })
+  const refusal = { status: 1, err: expect.stringContaining('--ignore-schema') }
+
+  it('needs --ignore-schema, also if the schema came later or a writer has left it out since', async () => {
+    await walrus('append log --encoding json', '{"n":1}\n')
+    await (await openWal('log', { encoding })).close()
+    await (await openWal('log', { encoding: json() })).close()
+    expect(await walrus('append log', '{"m":2}\n')).toMatchObject(refusal)
+    expect(await walrus('append log --length-prefixed')).toMatchObject(refusal)
+    expect((await walrus('append log --ignore-schema', '{"n":3}\n')).status).toBe(0)
+    expect(await walrus('append log', '{"m":4}\n')).toMatchObject(refusal)
+    expect(await stored('log', 'json')).toEqual([{ n: 1 }, { n: 3 }])
+  })
+
+  it('stays protected in a backup, a copy, a repair and a restore', async () => {
+    {
+      await using wal = await openWal('log', { encoding })
+      await wal.append({ n: 1 })
+    }
+    await backupWal('log', 'backup')
+    await walrus('copy log copy')
+    await repairWal('log', { strategy: 'salvage', dryRun: false, output: 'repaired' })
+    mkdirSync('archive')
+    expect((await walrus('ship log archive --once')).status).toBe(0)
+    expect((await walrus('restore archive restored')).status).toBe(0)
+    for (const log of ['backup', 'copy', 'repaired', 'restored'])
+      expect(await walrus(`append ${log}`, '{"m":2}\n'), log).toMatchObject(refusal)
+  })
+})
+
+describe.each([
+  ['text', ['\ufeff1\r', '2\r'], ['3', '4']],
+  ['json', ['1\r', '2\r'], [3, 4]],
+  ['structured', ['\ufeff1\r', '2\r'], ['3', '4']],
+])('an import of %s that version 0.1.0 began', (name, begun, rest) => {
+  const append = (lines: string[]) => walrus('append log --producer file --key k', ...lines.map(line => `${line}\n`))
+
+  /** That version stored each line with its CR and its byte order mark, as bytes. */
+  async function begin(): Promise<void> {
+    await using wal = await openWal('log', { encoding: { ...bytes(), name } })
+    const payloads = begun.map(line => (name === 'structured' ? structured().encode(line) : Buffer.from(line)))
+    await pipeline(payloads, wal.writable({ key: 'k', producer: { id: 'file' } }))
+  }
+
+  it('resumes, more than once', async () => {
+    await begin()
+    for (const added of [[], ['3\r'], ['3\r', '4\r']]) expect((await append([...begun, ...added])).status).toBe(0)
+    expect((await stored('log', name)).slice(2)).toEqual(rest)
+  })
+
+  it('still refuses another file', async () => {
+    await begin()
+    expect((await append(['7\r', '2\r', '3\r'])).err).toContain('WAL_MISMATCH')
+    expect(await stored('log', name)).toHaveLength(2)
+  })
+})
