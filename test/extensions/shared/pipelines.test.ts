@@ -12,7 +12,7 @@ const numbers = (count: number) => Array.from({ length: count }, (_, i) => i + 1
 describe.runIf(CAN_SHARE).each(ROLES)('a pipeline into %s', role => {
   it('names the chunk that the log rejects, and stores exactly those before it', async () => {
     const { wal } = await openInRole(role, { encoding: json() })
-    const entries = numbers(3000).map(n => ({ data: n, key: 'k', expectedVersion: n === 1234 ? 0 : n - 1 }))
+    const entries = numbers(3000).map(n => ({ data: n, key: 'k', ...(n === 1234 && { expectedVersion: 0 }) }))
     const stream = wal.writable({ input: 'entry' })
     expect(await rejection(pipeline(entries, stream))).toMatchObject({
       code: 'WAL_WRONG_EXPECTED_VERSION',
