@@ -96,7 +96,7 @@ it.each(['open', 'paused'])('appends do not get the reserve that a checkpoint re
   await until(() => wal.status === 'paused' || wal.committedIndex === 2)
   if (status === 'paused') await wal.consumer('sink').seek(2)
   await walError(wal.resume(), 'WAL_NO_SPACE')
-  await wal.close()
+  await walError(wal.close(), 'WAL_NO_SPACE')
 })
 
 it('a retry does not get the reserve that a running checkpoint has released', async () => {
@@ -108,7 +108,7 @@ it('a retry does not get the reserve that a running checkpoint has released', as
   const stored = wal.consumer('sink').seek(2)
   await until(() => fs.capacityBytes - fs.usedBytes > 30_000)
   await Promise.all([walError(wal.resume(), 'WAL_NO_SPACE'), stored])
-  await wal.close()
+  await walError(wal.close(), 'WAL_NO_SPACE')
 })
 
 it('appends do not get the reserve that a failed checkpoint has released', async () => {
@@ -124,7 +124,7 @@ it('appends do not get the reserve that a failed checkpoint has released', async
   await walError(wal.consumer('sink').seek(2), 'WAL_NO_SPACE')
   fs.clearFaults()
   await walError(wal.resume(), 'WAL_NO_SPACE')
-  await wal.close()
+  await walError(wal.close(), 'WAL_NO_SPACE')
 })
 
 it('reserveBytes: 0 deletes existing reserve files', async () => {

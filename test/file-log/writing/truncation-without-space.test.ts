@@ -4,7 +4,8 @@ import { fakeLogger } from '../../helpers/fake-logger.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, type LogOptions, openLog } from '../../helpers/open-log.js'
 
-const track = closeAfterEach()
+// Some tests leave entries of submit() waiting for space, which close() reports.
+const track = closeAfterEach(error => expect(error).toMatchObject({ code: 'WAL_NO_SPACE' }))
 // The clock stands still, so a call that waits for a retry never settles.
 const open = async (fs: SimulatedFileSystem, options: LogOptions) =>
   track(await openLog(fs, { clock: new ManualClock(), logger: fakeLogger().logger, ...options }))

@@ -187,6 +187,20 @@ export function closeSuite(createFixture: SimulatedFixtureFactory): void {
       })
     })
 
+    test.each([
+      ['rejects', 'full', 'WAL_NO_SPACE'],
+      ['resolves', 'ok', undefined],
+    ] as const)('%s if entries of submit() wait for a disk that is then %s', async (_, disk, code) => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
+      fixture.setDisk('full')
+      wal.submit('submitted')
+      await once(wal, 'pause')
+      fixture.setDisk(disk)
+      expect((await wal.close().catch(error => error))?.code).toBe(code)
+      expect([wal.status, wal.lastIndex]).toEqual(['closed', code === undefined ? 1 : 0])
+    })
+
     const discards: Record<string, { data: string }[]> = { 'an entry': [{ data: 'lost' }] }
     // The full disk of the JetStream fixture still takes a sequence.
     if (createFixture.hasFiles !== false) discards["a producer's sequence"] = []
