@@ -56,7 +56,7 @@ describe('reading erased entries', () => {
     const raw = track(
       await openLog(fs, { encoding: { name: 'text', encode: (data: Buffer) => data, decode: (data: Buffer) => data } }),
     )
-    const tail = internalsOf(raw)!.log.cursor({ live: true, raw: true, mayShare: () => true })
+    const tail = internalsOf(raw)!.log.cursor({ live: true, raw: true, readOnly: true })
     expect((await tail.next())!.map(({ index }) => index)).toEqual([2, 4])
     tail.close()
   })

@@ -99,7 +99,7 @@ export function concurrentReadersSuite(createFixture: FixtureFactory): void {
       }
     })
 
-    fileTest('each get their own chunk array, whose shared entries are frozen', async () => {
+    fileTest('each get their own chunk array and their own entries', async () => {
       const wal = await createFixture().openAs(bytes())
       const seen = await openFollowed(
         wal,
@@ -108,8 +108,8 @@ export function concurrentReadersSuite(createFixture: FixtureFactory): void {
             const mine = chunk as unknown as Entry<Buffer>[]
             while (mine.length > 0) {
               const entry = mine.shift()!
-              expect(() => mutate(entry)).toThrow(TypeError)
-              entries.push(entry)
+              entries.push({ ...entry, ...(entry.headers && { headers: { ...entry.headers } }) })
+              mutate(entry)
             }
           }
         },

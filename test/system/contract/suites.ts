@@ -39,6 +39,7 @@ import { streamInputSuite } from './stream-input-suite.js'
 import { transactionSuite } from './transaction-suite.js'
 import { transformSuite } from './transform-suite.js'
 import { truncateSuite } from './truncate-suite.js'
+import { valuesSuite } from './values-suite.js'
 import { watermarkSuite } from './watermark-suite.js'
 import { writableSuite } from './writable-suite.js'
 
@@ -62,6 +63,7 @@ export function basicSuites(createFixture: FixtureFactory): void {
   concurrentReadersSuite(createFixture)
   followSuite(createFixture)
   asyncContextSuite(createFixture)
+  valuesSuite(createFixture)
   if (createFixture.hasFiles === false) return
   concurrentTruncationSuite(createFixture)
 }
