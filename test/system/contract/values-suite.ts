@@ -1,3 +1,4 @@
+import type { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
 import { z } from 'zod'
@@ -39,7 +40,8 @@ export function valuesSuite(createFixture: FixtureFactory): void {
     test.each(['writable', 'transform', 'atomicWritable'] as const)('waits for an ended %s()', async method => {
       const wal = await open<number>(json())
       {
-        await using sink = method === 'atomicWritable' ? wal[method]({ idempotencyKey: 'a' }) : wal[method]()
+        const stream: unknown = method === 'atomicWritable' ? wal[method]({ idempotencyKey: 'a' }) : wal[method]()
+        await using sink = stream as Writable
         sink.cork()
         for (let i = 0; i < CHUNKS; i++) sink.write(i)
         sink.end()
@@ -48,7 +50,7 @@ export function valuesSuite(createFixture: FixtureFactory): void {
     })
 
     test('rejects if an ended stream fails', async () => {
-      const sink = (await open<unknown>(json())).writable()
+      const sink = (await open<unknown>(json())).writable() as unknown as Writable
       sink.cork()
       sink.write(1)
       sink.end(new Map())
