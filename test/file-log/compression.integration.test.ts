@@ -322,6 +322,25 @@ describe('an uncompressed log above retention.maxBytes that is opened with compr
     expect([await appended, wal.firstIndex]).toEqual([5001, 1])
   })
 
+  it('names the error of the compression that it waits for, which resume() retries at once', async () => {
+    const { fs } = await uncompressed(5)
+    const filter = ({ kind, path }: SimulatedOperation) => kind === 'create' && path === TEMPORARY
+    fs.failNth(1, { error: 'EMFILE', sticky: true, filter })
+    const { wal, clock } = await setUp({ compression: 'gzip', retention: { maxBytes: buffer.maxBytes } }, fs)
+    const appended = wal.append('late')
+    await until(() => {
+      clock.advance(100)
+      return wal.status === 'paused'
+    })
+    const { message } = await walError(wal.resume(), 'WAL_NO_SPACE')
+    expect(message).toMatch(/Compression fails: .*EMFILE/)
+    expect(message).not.toContain('reader')
+
+    fs.clearFaults()
+    await wal.resume()
+    expect([wal.status, await appended, wal.firstIndex]).toEqual(['open', 5001, 1])
+  })
+
   it('does not wait for a corrupt segment', async () => {
     const { fs, path } = await uncompressed(1)
     flipBit(fs, path, 10_000)
