@@ -29,7 +29,14 @@ function create(scene: Scene): Subject {
     database,
     tables: ['totals'],
     from: 'start',
+    // It gets only the key, so the oracle names the write. For the next entry of a deleted key, `apply` follows.
+    onDelete(key) {
+      const after = run.delivery.seen.at(-1)?.index ?? wal.firstIndex - 1
+      const writes = oracle.writes.filter(write => !write.isEmpty && write.key === key && write.index === after + 1)
+      run.delivery.seen.push(...writes.slice(-1))
+    },
     apply(entry) {
+      if (entry.firstVersion !== undefined) run.delivery.seen.pop()
       // run() would retry an error that is thrown here.
       void scene.start('apply', () => {
         run.delivery.add(entry)
