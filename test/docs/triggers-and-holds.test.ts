@@ -137,6 +137,46 @@ describe('a triggered rotation under backpressure', () => {
     expect(wal.lastIndex).toBe(2)
   })
 
+  describe.each([
+    ['directly', () => []],
+    ['through a stream', () => [through()]],
+    ['through a generator', () => [generator(() => undefined)]],
+  ])('a source that is piped in %s after another commit', (_, stages) => {
+    async function importAfterAppend(source: Readable, meanwhile?: () => Promise<unknown>) {
+      const wal = await open(daysOf(source))
+      await wal.append(rows[0])
+      await meanwhile?.()
+      await pipeline([source, ...stages(), wal.writable()] as NodeJS.ReadWriteStream[])
+      return wal.lastIndex - 1
+    }
+
+    it('loses nothing if the pipeline follows at once', async () => {
+      expect(await importAfterAppend(Readable.from(rows))).toBe(rows.length)
+    })
+
+    it('is refused if the trigger has consumed records', async () => {
+      const source = Readable.from(rows)
+      await expect(importAfterAppend(source, () => once(source, 'close'))).rejects.toThrow('pause() before openWal()')
+    })
+
+    it('loses nothing if it was paused', async () => {
+      expect(await importAfterAppend(Readable.from(rows).pause(), turns)).toBe(rows.length)
+    })
+  })
+
+  it('lets the trigger of a second log join a stream that serves only triggers', async () => {
+    const events = through()
+    const first = await open(fromEvent(events, 'data'))
+    await first.append(rows[0])
+    events.write('new day')
+    await expect.poll(() => first.segments().length).toBe(2)
+
+    const second = await open(fromEvent(events, 'data'))
+    await second.append(rows[0])
+    events.write('new day')
+    await expect.poll(() => second.segments().length).toBe(2)
+  })
+
   it('starts a stream that serves only the trigger after the first commit', async () => {
     const events = through()
     const wal = await open(fromEvent(events, 'data'))
