@@ -44,11 +44,11 @@ export async function revokeDefaultPrivileges(
   table: string,
   tables: readonly string[],
 ): Promise<void> {
-  const select = `SELECT DISTINCT coalesce(quote_ident(rolname), 'PUBLIC') AS name
+  const select = `${TARGETS} SELECT DISTINCT coalesce(quote_ident(rolname), 'PUBLIC') AS name
     FROM pg_class AS own, aclexplode(own.relacl) LEFT JOIN pg_roles ON pg_roles.oid = grantee
-    WHERE own.oid = $1::regclass AND grantee <> own.relowner AND (privilege_type <> 'SELECT' OR grantee = 0 OR EXISTS (
-      SELECT FROM unnest($2::text[]) AS listed LEFT JOIN pg_class ON pg_class.oid = to_regclass(listed)
+    WHERE own.oid = $2::regclass AND grantee <> own.relowner AND (privilege_type <> 'SELECT' OR grantee = 0 OR EXISTS (
+      SELECT FROM target LEFT JOIN pg_class USING (oid)
       WHERE (has_table_privilege(grantee, pg_class.oid, 'SELECT') AND (rolbypassrls OR NOT relrowsecurity)) IS NOT TRUE))`
-  const roles = await rowsOf<{ name: string }>(db, select, [table, tables])
+  const roles = await rowsOf<{ name: string }>(db, select, [tables, table])
   if (roles.length > 0) await db.query(`REVOKE ALL ON ${table} FROM ${roles.map(({ name }) => name).join(', ')}`)
 }
