@@ -446,7 +446,9 @@ export class Archive {
     let low = 0
     for (let high = objects.length - 1; low < high; ) {
       const middle = (low + high) >>> 1
-      if ((await this.read(objects[middle]!)).header.time <= time) low = middle + 1
+      // A cold object counts as earlier. If it is not, findPoint() still has to pass it, and fails there.
+      const loaded = await this.read(objects[middle]!).catch(ignoreCold)
+      if (loaded === undefined || loaded.header.time <= time) low = middle + 1
       else high = middle
     }
     return this.findPoint(objects[low]?.last ?? 0, 'backward', point => !point.partial && point.time <= time)

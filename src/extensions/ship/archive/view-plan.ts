@@ -5,6 +5,7 @@ import { positionAt } from '../../../core/position.js'
 import { VIEW_RECOVERY } from '../../../core/view-advice.js'
 import { canRebuildView } from '../../../segments/snapshots/can-rebuild.js'
 import { StoreError } from '../stores/store.js'
+import { isCold, reasonWithRemedy } from '../stores/store-client.js'
 import type { Archive } from './archive.js'
 import type { RestorePoint, SnapshotRef } from './object.js'
 import { type Plan, planFullHistory, truncatePlan } from './plan.js'
@@ -34,12 +35,19 @@ export async function planViews(
 
   let plan = selected
   const snapshots = new Map<string, SnapshotRef>()
+  const refusals = new Map<string, string>()
   for (const name of names) {
-    const snapshot = await findSnapshot(archive, plan, name).catch(ignoreRefusal)
-    const extended = snapshot && (await extendTo(archive, plan, snapshot.position.index + 1).catch(ignoreRefusal))
-    if (snapshot === undefined || extended === undefined) continue
-    plan = extended
-    snapshots.set(name, snapshot)
+    try {
+      const snapshot = await findSnapshot(archive, plan, name)
+      const extended = snapshot && (await extendTo(archive, plan, snapshot.position.index + 1))
+      if (snapshot === undefined || extended === undefined) continue
+      plan = extended
+      snapshots.set(name, snapshot)
+    } catch (error) {
+      // Objects that only a view needs may be in cold storage, which must not prevent the restore of entries.
+      if (!(isCold(error) || (error instanceof StoreError && error.kind === 'refused'))) throw error
+      refusals.set(name, `it needs an object that cannot be read (${reasonWithRemedy(error)})`)
+    }
   }
 
   const views = names.map((name): PlannedView => {
@@ -48,16 +56,10 @@ export async function planViews(
     if (canReplay(plan, snapshot, hasSaved)) return { name, snapshot, loss: undefined }
     const reason = snapshot
       ? `entries after its snapshot at index ${snapshot.position.index} may be erased or missing`
-      : 'the archive has no snapshot that fits this state'
+      : (refusals.get(name) ?? 'the archive has no snapshot that fits this state')
     return { name, snapshot, loss: { kind: 'missing', object: SNAPSHOTS_PREFIX, reason } }
   })
   return { plan, views }
-}
-
-/** Objects that only a view needs may be in cold storage, which must not prevent the restore of entries. */
-function ignoreRefusal(error: unknown): undefined {
-  if (error instanceof StoreError && error.kind === 'refused') return undefined
-  throw error
 }
 
 /**

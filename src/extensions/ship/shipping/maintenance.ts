@@ -1,11 +1,11 @@
-import { reasonOf, WalError } from '../../../core/errors.js'
+import { WalError } from '../../../core/errors.js'
 import type { Clock } from '../../../util/clock.js'
 import { type Archive, BLOCK_WIDTHS, DeleteDenied, hasEntries, type ObjectRef } from '../archive/archive.js'
 import { compact } from '../archive/compaction.js'
 import { unrepairedLosses } from '../archive/plan.js'
 import { ignoreJump, planPrune, prune } from '../archive/prune.js'
 import { iso } from '../archive/setbacks.js'
-import { ignoreCold } from '../stores/store-client.js'
+import { ignoreCold, reasonWithRemedy } from '../stores/store-client.js'
 import type { Uploader } from './uploader.js'
 
 export interface MaintenanceConfig {
@@ -196,6 +196,6 @@ export class Maintenance {
     if (denied) onRetained({ object: error.sequence, error: error.cause })
     // Write-only credentials are a valid setup as long as no retention is configured.
     if (denied && maxAgeMs === undefined) return
-    this.#failure = `Cannot prune or compact the archive ${archive.name}: ${reasonOf(error)}`
+    this.#failure = `Cannot prune or compact the archive ${archive.name}: ${reasonWithRemedy(error)}`
   }
 }
