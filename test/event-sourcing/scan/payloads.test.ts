@@ -2,7 +2,7 @@
 import { firstValueFrom } from 'rxjs'
 import { describe, expect, test } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { json, openWal } from '../../../src/index.js'
+import { json, openWal, structured } from '../../../src/index.js'
 import { type ScanLogOptions, scanLog } from '../../../src/rxjs.js'
 
 type Fields = Record<string, unknown>
@@ -51,5 +51,29 @@ describe.each([
   test('advises references by id for a state that is too deep', async () => {
     const starting = restartWith(Array(600).fill({}), { ...merging, evolve: previous => ({ previous }) })
     await expect(starting).rejects.toThrow(/512 levels deep.*refer to each other by id/)
+  })
+})
+
+describe('an object whose prototype is data', () => {
+  const defaults = Object.assign(Object.create({ currency: 'EUR' }), { limit: 5 })
+
+  test.each([
+    ['the default encoding', undefined],
+    ['structured()', structured<Fields>()],
+  ])('keeps what it inherits in a state with %s', async (_name, encoding) => {
+    const evolve = (state: Fields, { user }: Fields) => ({ ...state, [user as string]: Object.create(defaults) })
+    const { ann, bob } = await restartWith([{ user: 'ann' }, { user: 'bob' }], {
+      initial: () => ({}),
+      evolve,
+      encoding,
+    })
+    const { limit, currency } = ann as Fields
+    expect([limit, currency, Object.keys(ann as Fields)]).toEqual([5, 'EUR', []])
+    expect(Object.getPrototypeOf(ann)).toBe(Object.getPrototypeOf(bob))
+  })
+
+  test('is refused as an entry that json() would store as {}', async () => {
+    await using wal = await openWal('/log', { encoding: json(), fileSystem: new SimulatedFileSystem() })
+    await expect(wal.append(Object.create(defaults))).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY' })
   })
 })
