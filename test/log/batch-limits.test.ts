@@ -63,6 +63,16 @@ describe.each([
   })
 })
 
+it.each([
+  ['WAL_ENTRY_TOO_LARGE', ['a', 'b'.repeat(1001), 'c']],
+  ['WAL_BATCH_TOO_LARGE', Array(11).fill('a'.repeat(1000))],
+])('fails a command whole if its function catches %s', async (code, values) => {
+  await using wal = await openWal(directory(), { encoding: text(), maxEntryBytes: 1000, maxBatchBytes: 10_500 })
+  const refused = command(wal, ({ append }) => Promise.allSettled(values.map(async value => append('k', value))))
+  await expect(refused).rejects.toMatchObject({ code })
+  expect(await wal.append('next')).toBe(1)
+})
+
 it('refuses a deep value without visiting its innermost level', async () => {
   await using wal = await openWal(directory(), { encoding: json() })
   const get = vi.fn(() => 1)
