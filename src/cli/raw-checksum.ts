@@ -4,11 +4,11 @@ import { isStructured } from '../codec/encodings/structured-names.js'
 import type { ProducerState } from '../core/keys.js'
 import { canonicalBytes, checksumChunk } from '../streams/input-checksum.js'
 import { LineSplitter, type Lines } from '../streams/line-splitter.js'
+import type { ResumedImport } from '../streams/producer.js'
 
 interface Import {
   readonly encoding: string
   readonly key: string | undefined
-  /** The number of lines that the producer has stored. */
   readonly storedLines: number
 }
 
@@ -17,7 +17,7 @@ interface Import {
  * covers each CR and the byte order mark, so the import could not be resumed otherwise. The next line that is appended
  * stores the usual checksum.
  */
-export class RawChecksum extends Transform {
+export class RawChecksum extends Transform implements ResumedImport {
   readonly #import: Import
   readonly #splitter = new LineSplitter({ as: 'bytes' })
   #lines = 0
@@ -27,6 +27,10 @@ export class RawChecksum extends Transform {
   constructor(resumed: Import) {
     super()
     this.#import = resumed
+  }
+
+  get storedLines(): number {
+    return this.#import.storedLines
   }
 
   matches({ sequence, checksum }: ProducerState): boolean {

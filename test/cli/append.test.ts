@@ -91,6 +91,7 @@ describe('a log with a schema', () => {
 describe.each([
   ['text', ['\ufeff1\r', '2\r'], ['3', '4']],
   ['json', ['1\r', '2\r'], [3, 4]],
+  ['json', ['null', '[9007199254740993,1e999]'], [3, 4]],
   ['structured', ['\ufeff1\r', '2\r'], ['3', '4']],
 ])('an import of %s that version 0.1.0 began', (name, begun, rest) => {
   const append = (lines: string[]) => walrus('append log --producer file --key k', ...lines.map(line => `${line}\n`))
