@@ -50,7 +50,7 @@ const gitUrl = `git+${pathToFileURL(root)}`
 
 await report('package managers', [
   ['npm', () => check('npm', ['npm', 'install', '--no-audit', '--no-fund', tarball])],
-  ['npm from git', () => check('npm-git', ['npm', 'install', '--no-audit', '--no-fund', gitUrl])],
+  ['npm from git', () => check('npm-git', ['npm', 'install', '--no-audit', '--no-fund', '--allow-git=root', gitUrl])],
   ['pnpm', () => check('pnpm', [project.bin('pnpm'), 'add', tarball, '--store-dir', project.path('store')])],
   ['Yarn 1', () => check('yarn1', [...yarn(1), 'add', `file:${tarball}`, '--cache-folder', project.path('cache')])],
   [
