@@ -3,7 +3,7 @@ import type { Encoding } from '../core/types/entries.js'
 import { wrongType } from '../core/validate.js'
 
 const DECODED =
-  "The piped stream delivers text in blocks that end anywhere, and a json() log would store each block as one string. To store each line as a record, pass { input: 'lines' }. If each string is a record, use a source in object mode, such as Readable.from()."
+  "The piped stream delivers text in blocks that end anywhere, and a json() log would store each block as one string. To store each line as a record, open the source without an encoding and pass { input: 'lines' }. If each string is a record, use a source in object mode, such as Readable.from()."
 
 /**
  * Refuses a byte stream with an encoding, such as a file opened as 'utf8', as the source of JSON records. json() refuses

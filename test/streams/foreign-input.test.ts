@@ -31,6 +31,20 @@ describe('with onInvalid', () => {
   })
 })
 
+describe('a CR alone', () => {
+  it.each(['Oslo,5\rRome,16\r', 'Oslo,5\rRome,16'])('is refused as the only line ending, in %j', async input => {
+    await using wal = await openMemoryWal({ encoding: text() })
+    await expect(pipeline([input], wal.writable({ input: 'lines' }))).rejects.toThrow("tr '\\r' '\\n'")
+    expect(wal.lastIndex).toBe(0)
+  })
+
+  it.each(['10%\r100%\n', 'start\n10%\r100%'])('stays in a line of %j', async input => {
+    await using wal = await openMemoryWal({ encoding: text() })
+    await pipeline([input], wal.writable({ input: 'lines' }))
+    expect((await wal.replay().toArray()).at(-1)?.data).toBe('10%\r100%')
+  })
+})
+
 it("refuses as: 'bytes' for a log that cannot store bytes", async () => {
   await using wal = await openMemoryWal({ encoding: json() })
   expect(() => wal.writable({ input: 'lines', as: 'bytes' })).toThrow('use a bytes() log')
