@@ -246,12 +246,13 @@ test('lines() diverts cut and overlong lines in the same way for any chunking', 
   await fc.assert(
     fc.asyncProperty(pieces, async chunks => {
       const input = chunks.join('').split(/\r?\n/)
+      const endsLinesWithCr = input.length === 1 && input[0]!.slice(0, -1).includes('\r')
       if (input.at(-1) === '') input.pop()
       const expected = { values: [] as string[], diverted: [] as unknown[] }
       for (const [i, line] of input.entries()) {
         const encoded = Buffer.from(line)
         if (encoded.length > maxLineBytes) expected.diverted.push(i + 1, 'WAL_ENTRY_TOO_LARGE', encoded.subarray(0, 8))
-        else if (!line.isWellFormed()) expected.diverted.push(i + 1, 'WAL_INVALID_ENTRY', encoded)
+        else if (!line.isWellFormed() || endsLinesWithCr) expected.diverted.push(i + 1, 'WAL_INVALID_ENTRY', encoded)
         else expected.values.push(line)
       }
 
