@@ -12,8 +12,10 @@ const MAX_KEYS = 1 << 18
 const MAX_READ_AHEADS = 4
 /** A read-ahead that no page has used for this long is freed. */
 const IDLE_MS = 10_000
-/** With more new entries than this, scanning the index again is faster than reading them. */
-const MAX_NEW_ENTRIES = 32_768
+/** With more new entries or payload bytes than this, scanning the index again is faster than reading them. */
+const MAX_NEW = { entries: 32_768, bytes: 4 << 20 }
+/** Each page sorts the keys that were added or deleted since the scan. With more than this, it scans again. */
+const MAX_CHANGES = 4096
 
 export interface KeyQuery {
   readonly keyPrefix: string
@@ -58,15 +60,16 @@ export class KeyPages {
     const found = [...this.#idle.keys()].find(ahead => ahead.isContinuedBy(page))
     let ahead = found && this.#take(found)
     const isCurrent = ahead !== undefined && (await ahead.update(range))
-    if (ahead === undefined || !isCurrent || !ahead.covers(page)) {
+    let keys = isCurrent ? ahead!.page(page) : undefined
+    if (keys === undefined) {
       ahead?.close()
       const size = Math.min(MAX_KEYS, GROWTH * Math.max(limit, isCurrent ? ahead!.size : 0))
       ahead = await ReadAhead.scan(this.#log, { ...page, limit: size }, this.#source)
+      keys = ahead.page(page)!
     }
 
-    const keys = ahead.page(page)
-    if (keys.length < limit) ahead.close()
-    else this.#keep(ahead)
+    if (keys.length < limit) ahead!.close()
+    else this.#keep(ahead!)
     return keys
   }
 
@@ -90,7 +93,10 @@ class ReadAhead {
   readonly #log: KeyedLog
   readonly #query: PageQuery
   #range: IndexBounds
-  #keys: string[] = []
+  /** The result of the scan. It is never modified, because each insertion would move thousands of keys. */
+  #keys: readonly string[] = []
+  /** The keys that differ from the scan: true if a key was added, and false if it was deleted. */
+  readonly #changes = new Map<string, boolean>()
   /** The upper bound, inclusive. Undefined if the scan has listed all remaining keys. */
   #lastKey: string | undefined
   #wasTruncated = false
@@ -125,24 +131,23 @@ class ReadAhead {
     return keyPrefix === this.#query.keyPrefix && after >= this.#query.after && this.#reaches(after)
   }
 
-  covers({ after, limit }: PageQuery): boolean {
-    return this.#lastKey === undefined || this.#countUpTo(after) + limit <= this.#keys.length
-  }
-
-  page({ after, limit }: PageQuery): string[] {
+  /** Returns undefined if the page goes beyond the upper bound. */
+  page({ after, limit }: PageQuery): string[] | undefined {
     const start = this.#countUpTo(after)
-    return this.#keys.slice(start, start + limit)
+    const keys = this.#keys.slice(start, start + limit + this.#changes.size).filter(key => !this.#changes.has(key))
+    for (const [key, isAdded] of this.#changes) if (isAdded && key > after) keys.push(key)
+    return keys.length >= limit || this.#lastKey === undefined ? keys.sort().slice(0, limit) : undefined
   }
 
   /** Applies the entries that were appended since. Resolves to false if only a new scan can tell the keys of `range`. */
   async update(range: IndexBounds): Promise<boolean> {
     const { firstIndex, lastIndex } = this.#range
     const newEntries = range.lastIndex - lastIndex
-    if (range.firstIndex !== firstIndex || newEntries < 0 || newEntries > MAX_NEW_ENTRIES) return false
+    if (range.firstIndex !== firstIndex || newEntries < 0 || newEntries > MAX_NEW.entries) return false
     try {
       // Fails where a scan would, as on a replicated log that another writer has taken over.
       await this.#log.keyIndex.query(() => undefined)
-      if (newEntries > 0 && !this.#wasTruncated) await this.#applyEntries(lastIndex + 1, range.lastIndex)
+      if (newEntries > 0 && !(await this.#applyEntries(lastIndex + 1, range.lastIndex))) return false
     } catch {
       // The scan does not need these entries, and reports any problem that concerns it.
       return false
@@ -151,15 +156,19 @@ class ReadAhead {
     return !this.#wasTruncated
   }
 
-  async #applyEntries(from: number, to: number): Promise<void> {
-    // A filter that accepts nothing sees each entry, and no payload is decoded.
-    const filterMetadata = (entry: EntryMetadata) => {
-      this.#apply(entry)
-      return false
-    }
-    const cursor = this.#log.cursor({ live: false, from, to, filterMetadata })
+  /** Resolves to false if it gives up. */
+  async #applyEntries(from: number, to: number): Promise<boolean> {
+    const cursor = this.#log.cursor({ live: false, raw: true, from, to })
     try {
-      while ((await cursor.next()) !== undefined);
+      let bytes = 0
+      for (let chunk = await cursor.next(); chunk !== undefined; chunk = await cursor.next()) {
+        for (const entry of chunk) {
+          bytes += (entry.data as Buffer).length
+          this.#apply(entry)
+        }
+        if (bytes > MAX_NEW.bytes || this.#changes.size > MAX_CHANGES) return false
+      }
+      return true
     } finally {
       cursor.close()
     }
@@ -168,10 +177,10 @@ class ReadAhead {
   #apply(entry: EntryMetadata): void {
     const { key } = entry
     if (!key?.startsWith(this.#query.keyPrefix) || key <= this.#query.after || !this.#reaches(key)) return
-    const end = this.#countUpTo(key)
-    const isListed = this.#keys[end - 1] === key
-    if (isListed && isDeletion(entry)) this.#keys.splice(end - 1, 1)
-    else if (!isListed && !isDeletion(entry)) this.#keys.splice(end, 0, key)
+    const isLive = !isDeletion(entry)
+    const wasListed = this.#keys[this.#countUpTo(key) - 1] === key
+    if (isLive === wasListed) this.#changes.delete(key)
+    else this.#changes.set(key, isLive)
   }
 
   #reaches(key: string): boolean {

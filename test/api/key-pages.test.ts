@@ -66,6 +66,18 @@ describe('paging through keys()', () => {
     })
   })
 
+  test.each([
+    ['many new keys', Array.from({ length: 5000 }, (_, i) => ({ data: '', key: `${keyAt(21)}-${i}` }))],
+    ['large entries', Array(6).fill({ data: 'x'.repeat(1 << 20) })],
+  ])('scans again after %s, which would take longer to apply', async (_, entries) => {
+    const { wal, scans } = await open(100)
+    await wal.keys({ after: keyAt(0), limit: 10 }).toArray()
+    await wal.appendEntries(entries)
+    const page = await wal.keys({ after: keyAt(20), limit: 10 }).toArray()
+    expect(scans).toHaveBeenCalledTimes(2)
+    expect(page).toEqual((await wal.keys({ after: keyAt(20) }).toArray()).slice(0, 10))
+  })
+
   test('does not answer from the read-ahead of another prefix, or of a later start', async () => {
     const { wal } = await open(100)
     await wal.keys({ keyPrefix: 'key-001', after: keyAt(110), limit: 2 }).toArray()
