@@ -201,6 +201,20 @@ export function closeSuite(createFixture: SimulatedFixtureFactory): void {
       expect([wal.status, wal.lastIndex]).toEqual(['closed', code === undefined ? 1 : 0])
     })
 
+    test.each([
+      ['rejects', 'submit', 'WAL_FAILED'],
+      ['resolves', 'append', undefined],
+    ] as const)('%s if an earlier failure has discarded an entry of %s()', async (_, method, code) => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
+      await wal.waitForDurable(wal.submit('stored'))
+      fixture.setDisk('broken')
+      Promise.resolve(wal[method]('lost')).catch(() => undefined)
+      await until(() => wal.status === 'failed')
+      expect((await wal.close().catch(error => error))?.code).toBe(code)
+      expect(wal.status).toBe('closed')
+    })
+
     const discards: Record<string, { data: string }[]> = { 'an entry': [{ data: 'lost' }] }
     // The full disk of the JetStream fixture still takes a sequence.
     if (createFixture.hasFiles !== false) discards["a producer's sequence"] = []
