@@ -146,7 +146,7 @@ describe('a triggered rotation under backpressure', () => {
       const wal = await open(daysOf(source))
       await wal.append(rows[0])
       await meanwhile?.()
-      await pipeline([source, ...stages(), wal.writable()] as NodeJS.ReadWriteStream[])
+      await pipeline([source, ...(stages() as unknown[]), wal.writable()] as NodeJS.ReadWriteStream[])
       return wal.lastIndex - 1
     }
 
