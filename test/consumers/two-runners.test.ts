@@ -39,6 +39,29 @@ it('stops one of two runs, although both keep up with the log', async () => {
   expect(followers.map(one => one.consumers()[0]!.state).sort()).toEqual(['running', 'stopped'])
 })
 
+it('lets a standby that has opened the consumer early continue where the other process stopped', async () => {
+  const { wal, open } = await setUp()
+  const [first, standby] = [open(0), open(1)]
+  await first.checkpoint(3)
+  await first.close()
+  await wal.append('d')
+
+  const seen: number[] = []
+  const running = standby.run(({ firstIndex }) => void seen.push(firstIndex))
+  await until(() => seen.length > 0)
+  await standby.close()
+  await running
+  expect(seen).toEqual([4])
+  expect(open(0).checkpointIndex).toBe(4)
+})
+
+it("stops a writer's consumer whose directory a follower has advanced", async () => {
+  const { wal, open } = await setUp()
+  const own = wal.consumer('mailer', { directory: '/state' })
+  await open(0).checkpoint(2)
+  await walError(own.checkpoint(1), 'WAL_CONSUMER_ACTIVE')
+})
+
 it('continues from the position of the other process once the consumer is reopened', async () => {
   const { open } = await setUp()
   const [first, second] = [open(0), open(1)]
