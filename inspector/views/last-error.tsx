@@ -36,7 +36,12 @@ export function LastError(props: LastErrorProps) {
   )
 }
 
-function NextStep({ consumer: { step, failedIndex }, allowChanges, onIsolate, onSkip }: LastErrorProps) {
+function NextStep({
+  consumer: { step, failedIndex, lastFailedIndex },
+  allowChanges,
+  onIsolate,
+  onSkip,
+}: LastErrorProps) {
   if (step === 'restart')
     return (
       <p class="warn">
@@ -61,8 +66,8 @@ function NextStep({ consumer: { step, failedIndex }, allowChanges, onIsolate, on
   if (step !== 'skip' || !allowChanges) return null
   return (
     <div>
-      <button type="button" onClick={() => onSkip(failedIndex!)}>
-        Skip entry {formatCount(failedIndex)}…
+      <button type="button" onClick={() => onSkip(lastFailedIndex ?? failedIndex!)}>
+        {lastFailedIndex === undefined ? `Skip entry ${formatCount(failedIndex)}…` : 'Skip their batch…'}
       </button>
     </div>
   )

@@ -54,8 +54,8 @@ export function withOldestRetry<Info extends Failure>(info: Info): Info {
 export interface RunFailure extends StoredFailure {
   /** Set if the run was still retrying this error when its program stopped it. The consumer is then idle. */
   readonly wasRetrying?: true | undefined
-  /** Set if the next run must pass these entries one per call, so that its failure names a single entry. */
-  readonly isolate?: true | undefined
+  /** Set if the next run must pass these entries one per call. See `ConsumerInfo.isolate`. */
+  readonly isolate?: ConsumerInfo['isolate'] | undefined
 }
 
 export function stoppedStatus({ error, since, index, lastIndex, wasRetrying, isolate }: RunFailure): ConsumerStatus {

@@ -58,6 +58,21 @@ it.each([{}, { onError: 'retry' }] as const)('finds and passes the failing entry
   expect(await show()).not.toHaveProperty('error')
 })
 
+it('ends the search at one batch with wholeBatches', async () => {
+  {
+    await using wal = await openWal('log')
+    for (let count = 0; count < 30; count++) await wal.appendBatch(Array(10).fill('entry'))
+  }
+  await runService({ wholeBatches: true })
+  await walrus('consumers isolate log mailer')
+  await runService({ wholeBatches: true })
+  expect(await runService({ wholeBatches: true })).toEqual([[131, 140]])
+  expect(await show()).toMatchObject({ failedIndex: 131, lastFailedIndex: 140, step: 'skip' })
+  expect((await walrus('consumers list log')).out).toContain('They are one batch')
+  expect((await walrus('consumers seek log mailer 141')).err).toContain('131 to 140 are one batch')
+  expect(await runService({ wholeBatches: true })).toEqual([[141, 300]])
+})
+
 it('repeats the whole chunk unless the failure was isolated', async () => {
   await createLog()
   await runService()

@@ -96,7 +96,10 @@ export async function isolateFailure(wal: WalBase<unknown>, consumer: InspectedC
 export function assertCanIsolate(consumer: InspectedConsumer): void {
   const { step } = consumerReport(consumer)
   if (step !== 'isolate' && step !== 'restart')
-    throw refusal(`The handler of '${consumer.name}' has no failed call with several entries.`, SKIP_AN_ENTRY)
+    throw refusal(
+      `The handler of '${consumer.name}' has no failed call with several entries that can be split.`,
+      SKIP_AN_ENTRY,
+    )
 }
 
 function resolveTarget(to: SeekTarget, { firstIndex, committedIndex }: WalBase<unknown>): number {
@@ -123,8 +126,10 @@ function checkpointWarnings(stored: ConsumerPosition | undefined, { nextIndex }:
   return [`${warning} Those from ${Math.max(nextIndex, stored.index + 1)} on are delivered again.`]
 }
 
-function rangeWarnings({ failedIndex = 0, lastFailedIndex = 0 }: InspectedConsumer, move: Move): string[] {
+function rangeWarnings({ failedIndex = 0, lastFailedIndex = 0, isolate }: InspectedConsumer, move: Move): string[] {
   if (move.nextIndex <= Math.max(move.formerIndex, failedIndex) || lastFailedIndex < move.formerIndex) return []
+  if (isolate === 'done')
+    return [`The entries ${failedIndex} to ${lastFailedIndex} are one batch, and some can be good.`]
   return [
     `Any of the entries ${failedIndex} to ${lastFailedIndex} can have caused the error, so this can skip good entries, and miss the failing one.`,
   ]

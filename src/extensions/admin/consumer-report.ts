@@ -119,7 +119,7 @@ export function withLastRetries(
  *
  * - `'isolate'`: the call had several entries, so the cause must be found first.
  * - `'restart'`: that was requested, and the next run finds it.
- * - `'skip'`: the entry is known.
+ * - `'skip'`: the entry is known, or its batch with `wholeBatches`.
  * - `'passed'`: a seek has moved past them, and the error lasts only until the next run.
  */
 export type FailureStep = 'isolate' | 'restart' | 'skip' | 'passed'
@@ -139,6 +139,6 @@ function failureStep(consumer: InspectedConsumer): FailureStep | undefined {
   if (failedIndex === undefined || retryingKeys !== undefined || reportedKind(consumer) !== 'consumer') return undefined
   if (LOG_ERRORS.includes(Object.getOwnPropertyDescriptor(Object(error), 'code')?.value)) return undefined
   if ((lastFailedIndex ?? failedIndex) <= checkpointIndex) return state === 'retrying' ? undefined : 'passed'
-  if (lastFailedIndex === undefined) return 'skip'
+  if (lastFailedIndex === undefined || isolate === 'done') return 'skip'
   return isolate ? 'restart' : 'isolate'
 }
