@@ -1,4 +1,4 @@
-import { cpSync } from 'node:fs'
+import { cpSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { openWal, type RunOptions } from '../../src/index.js'
 import { useWorkingDirectory, walrus } from './in-process.js'
@@ -101,6 +101,34 @@ it('refuses to seek forward after a run with concurrency, and says what another 
   expect(await show()).toMatchObject({ checkpointIndex: 136, failedIndex: 137, error: 'bad address' })
   expect((await walrus('consumers seek log mailer end --dry-run')).err).toContain('skipped, whatever their key')
   expect((await walrus('consumers seek log mailer 137')).err).toContain('Those from 137 on are delivered again')
+})
+
+it('refuses to skip corrupt entries, until a repair has given them up', async () => {
+  {
+    await using wal = await openWal('log')
+    for (const data of ['first', 'damaged', 'last']) {
+      await wal.append(data)
+      await wal.rotate()
+    }
+  }
+  for (const name of readdirSync('log').filter(name => name.endsWith('.wal'))) {
+    const content = readFileSync(`log/${name}`, 'latin1')
+    writeFileSync(`log/${name}`, content.replace('damaged', 'DAMAGED'), 'latin1')
+  }
+  await runService()
+  expect(await walrus('consumers seek log mailer 3')).toMatchObject({
+    status: 1,
+    err: expect.stringContaining('failed with WAL_CORRUPT'),
+  })
+
+  expect(await walrus('repair log --strategy salvage --yes')).toMatchObject({ status: 0 })
+  {
+    await using wal = await openWal('log.repaired', { logger })
+    await expect(wal.consumer('mailer').run(() => {})).rejects.toMatchObject({ kind: 'gap' })
+  }
+  expect(await walrus('consumers seek log.repaired mailer 4')).toMatchObject({ status: 1 })
+  for (const flags of [' --dry-run', ''])
+    expect(await walrus(`consumers seek log.repaired mailer 3${flags}`)).toMatchObject({ status: 0 })
 })
 
 it("refuses to seek to the end if the checkpoint is another log's", async () => {

@@ -11,6 +11,9 @@ import { STUCK_VIEW, viewAdviceForFiles } from '../../core/view-advice.js'
 import { withClosing } from '../../util/promises.js'
 import { CONSUMER_RECOVERY, consumerReport, type InspectedConsumer } from './consumer-report.js'
 
+const STOPPED_CONSUMER = 'walrus-wal/docs/operations/runbook.md#a-consumer-has-stopped'
+/** After these, the entries are not to blame, and can be delivered once the disk or the log is fixed. */
+const STORAGE_ERRORS: readonly unknown[] = ['WAL_IO', 'WAL_NO_SPACE', 'WAL_CORRUPT']
 const SKIP_AN_ENTRY = 'walrus-wal/docs/operations/runbook.md#skip-an-entry'
 
 export type SeekTarget = number | 'start' | 'end'
@@ -58,12 +61,19 @@ export async function previewSeek(
   // A consumer whose entries are gone has no other way forward, and 'end' gives up every key on purpose.
   const isRecovery = stored?.loss !== undefined || checkpointIndex + 1 < firstIndex
   const hasUnfinishedKeys = stored?.position?.hint !== undefined || own?.retryingKeys !== undefined
-  if (hasUnfinishedKeys && nextIndex > formerIndex && to !== 'end' && !isRecovery) {
+  const skipsByIndex = nextIndex > formerIndex && to !== 'end' && !isRecovery
+  if (hasUnfinishedKeys && skipsByIndex) {
     const problem = `'${name}' ran with concurrency, so a seek would skip the unfinished entries of other keys, and repeat finished ones. To pass one entry, have onError return 'skip' for it.`
     throw refusal(problem, SKIP_AN_ENTRY)
   }
 
   const move = { nextIndex, formerIndex }
+  // Without a position, the error is that of the checkpoint itself, which only a seek replaces.
+  const code = stored?.position && Object(consumer.error).code
+  if (skipsByIndex && STORAGE_ERRORS.includes(code) && !(await skipsOnlyGap(reader, move))) {
+    const problem = `'${name}' failed with ${code}, so a seek would skip good entries. Fix the disk or the log, and restart the service.`
+    throw refusal(problem, STOPPED_CONSUMER)
+  }
   return { ...move, warnings: [...checkpointWarnings(stored, move), ...rangeWarnings(consumer, move)] }
 }
 
@@ -112,6 +122,14 @@ function resolveTarget(to: SeekTarget, { firstIndex, committedIndex }: WalBase<u
 }
 
 type Move = Omit<SeekEffect, 'warnings'>
+
+/** A repair has already given up the entries of a gap. */
+function skipsOnlyGap(reader: WalBase<unknown>, { formerIndex, nextIndex }: Move): Promise<boolean> {
+  return reader.get(formerIndex).then(
+    () => false,
+    ({ kind, lastIndex = 0 }: WalError) => kind === 'gap' && nextIndex <= lastIndex + 1,
+  )
+}
 
 function checkpointWarnings(stored: ConsumerPosition | undefined, { nextIndex }: Move): string[] {
   if (stored === undefined) return []
