@@ -45,6 +45,16 @@ describe('the shipper of a follower, beside deleteConsumed', () => {
     await expect.poll(() => wal.firstIndex).toBe(4)
   })
 
+  it('releases what it has shipped when it closes, however short its run', async () => {
+    const { wal, follower, store, logger, deliver } = await outbox()
+    await wal.append('a')
+    await follower.catchUp()
+    await (await shipWal(follower, store, { logger })).close()
+    await wal.rotate()
+    await deliver('b')
+    await expect.poll(() => wal.firstIndex).toBe(2)
+  })
+
   it('does not pause a full log', async () => {
     const { wal, deliver, endOutage } = await duringOutage()
     for (let n = 0; n < 30; n++) await deliver('x'.repeat(16_000))
