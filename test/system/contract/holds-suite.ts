@@ -44,6 +44,18 @@ export function holdsSuite(createFixture: FixtureFactory): void {
       await Promise.all([consumer.stop(), running])
     })
 
+    test('finishes before a close() that is called while it stores a checkpoint', async () => {
+      const fixture = createFixture()
+      const wal = await fixture.open()
+      const consumer = wal.consumer('mailer', { checkpointIntervalMs: 3_600_000 })
+      await consumer.checkpoint()
+      const running = consumer.run(() => {})
+      for (const data of 'abc') await consumer.waitForProcessed(await wal.append(data))
+
+      await Promise.all([wal.truncateBefore(4), wal.close(), running])
+      expect((await fixture.open()).firstIndex).toBe(4)
+    })
+
     test('does not pass a listed consumer that has not started', async () => {
       const wal = await createFixture().open({ retention: { maxAgeMs: 1e9, holdForConsumers: ['later'] } })
       await fill(wal, 3)
