@@ -1,9 +1,9 @@
 // What all backends share is in test/system/contract/holds-suite.ts.
 import { describe, expect, it, vi } from 'vitest'
 import { internalsOf } from '../../src/core/internals.js'
-import { trimWal } from '../../src/extensions/admin/index.js'
+import { copyWal, repairWal, trimWal } from '../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
-import { followWal, health, text } from '../../src/index.js'
+import { followWal, health, openWal, text } from '../../src/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { openLog } from '../helpers/open-log.js'
 import { until, walError } from '../helpers/waiting.js'
@@ -36,6 +36,34 @@ describe('a consumer that has run on an empty log', () => {
         firstIndex: 1,
         consumers: ['mailer'],
       })
+  })
+
+  it('keeps its entries in a repaired log', async () => {
+    const fileSystem = await afterPowerLoss()
+    const wal = await openLog(fileSystem)
+    await fill(wal, 3)
+    await wal.close()
+    await repairWal('/log', { strategy: 'salvage', dryRun: false, output: '/repaired', fileSystem })
+    await using repaired = await openWal('/repaired', { encoding: text(), fileSystem })
+    await walError(repaired.truncateBefore(4), 'WAL_UNSUPPORTED')
+  })
+
+  it('keeps its entries in a copy, unless that leaves it out', async () => {
+    const fileSystem = await afterPowerLoss()
+    await using wal = await openLog(fileSystem)
+    await fill(wal, 3)
+    await using follower = await followWal('/log', { encoding: text(), fileSystem })
+    for (const source of [wal, follower]) {
+      await using copy = await openLog()
+      await copyWal(source, copy)
+      await walError(copy.truncateBefore(4), 'WAL_UNSUPPORTED')
+      await copy.deleteConsumer('mailer')
+      await copy.truncateBefore(4)
+    }
+
+    await using copy = await openLog()
+    await copyWal(wal, copy, { consumers: false })
+    expect(copy.consumers()).toEqual([])
   })
 
   it('keeps its backlog if a later process opens and closes it', async () => {
