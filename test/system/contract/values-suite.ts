@@ -41,7 +41,7 @@ export function valuesSuite(createFixture: FixtureFactory): void {
       const wal = await open<number>(json())
       {
         const stream: unknown = method === 'atomicWritable' ? wal[method]({ idempotencyKey: 'a' }) : wal[method]()
-        await using sink = stream as Writable
+        await using sink = stream as Writable & AsyncDisposable
         sink.cork()
         for (let i = 0; i < CHUNKS; i++) sink.write(i)
         sink.end()
@@ -50,7 +50,7 @@ export function valuesSuite(createFixture: FixtureFactory): void {
     })
 
     test('rejects if an ended stream fails', async () => {
-      const sink = (await open<unknown>(json())).writable() as unknown as Writable
+      const sink = (await open<unknown>(json())).writable() as unknown as Writable & AsyncDisposable
       sink.cork()
       sink.write(1)
       sink.end(new Map())
