@@ -1,10 +1,10 @@
 import type { AcceptBatchOptions } from '../../core/backend.js'
 import { checkSequence, copyEntryOptions } from '../../core/entry.js'
-import { keyRule } from '../../core/keys.js'
+import { keyRule, type ProducerLease } from '../../core/keys.js'
 import type { IndexRange } from '../../core/types/reports.js'
-import { checkOptions, integerOf, rules } from '../../core/validate.js'
+import { checkArgument, checkOptions, integerOf, rules } from '../../core/validate.js'
 import type { FileLog } from '../../file-log/file-log.js'
-import type { WireBatch, WireProducer } from './protocol.js'
+import type { WireBatch, WireNumbered, WireProducer } from './protocol.js'
 
 export type OwnedLog = FileLog<never, unknown>
 
@@ -44,6 +44,20 @@ export function acceptBatch(
 /** Like acceptBatch(), for one entry without metadata. */
 export function acceptPlain(log: OwnedLog, data: Buffer): Accepted {
   const range = log.acceptEncoded([{ data }], {})
+  return { range, committed: log.committed(range.lastIndex) }
+}
+
+/** Like acceptPlain(), for a producer that numbers its chunks. A leased id is known to be valid. */
+export function acceptNumbered(
+  log: OwnedLog,
+  [, id, sequence, checksum]: WireNumbered,
+  data: Buffer,
+  lease: ProducerLease | undefined,
+): Accepted {
+  if (lease === undefined) checkArgument('a producer', 'id', id, keyRule)
+  checkArgument('a producer', 'checksum', checksum, checksumRule)
+  const producer = { id, sequence: checkSequence(BigInt(sequence)), checksum }
+  const range = log.acceptEncoded([{ data }], { producer, lease })
   return { range, committed: log.committed(range.lastIndex) }
 }
 

@@ -1,3 +1,4 @@
+import type { AcceptBatchOptions } from '../../core/backend.js'
 import type { Acknowledgement, WireBatch, WireProducer } from './protocol.js'
 
 /** The size up to which chunks share a request. A larger chunk has its own, so that it alone is rejected for its size. */
@@ -91,6 +92,18 @@ export function describeBatch(batch: WireBatch, number: number, line: number | u
 /** Describes a chunk of one entry without metadata. */
 export function describePlain({ length }: Uint8Array, number: number, line: number | undefined): OutgoingChunk {
   return { wire: length, payloadBytes: length, producer: undefined, number, line }
+}
+
+/** Like describePlain(), for a producer that numbers its chunks. */
+export function describeNumbered(
+  { length }: Uint8Array,
+  { id, sequence, checksum }: NonNullable<AcceptBatchOptions['producer']>,
+  number: number,
+  line: number | undefined,
+): OutgoingChunk {
+  const producer = { id, sequence: String(sequence) }
+  const wire = `[${length},${JSON.stringify(id)},"${producer.sequence}",${checksum}]`
+  return { wire, payloadBytes: length, producer, number, line }
 }
 
 function sizeOf({ wire, payloadBytes }: OutgoingChunk): number {

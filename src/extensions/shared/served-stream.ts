@@ -1,11 +1,14 @@
 import { WalError } from '../../core/errors.js'
 import type { ProducerLease } from '../../core/keys.js'
 import { waitForRoom } from '../../streams/wait-for-room.js'
-import { type Accepted, acceptBatch, acceptPlain, type OwnedLog } from './accept.js'
-import type { Acknowledgement, WireBatch } from './protocol.js'
+import { type Accepted, acceptBatch, acceptNumbered, acceptPlain, type OwnedLog } from './accept.js'
+import type { Acknowledgement, WireBatch, WireNumbered } from './protocol.js'
 
 /** A WireChunk with its payloads. */
-export type ReceivedChunk = Buffer | { readonly batch: WireBatch; readonly data: readonly Buffer[] }
+export type ReceivedChunk =
+  | Buffer
+  | { readonly numbered: WireNumbered; readonly payload: Buffer }
+  | { readonly batch: WireBatch; readonly data: readonly Buffer[] }
 
 export interface ReceivedRun {
   readonly chunks: readonly ReceivedChunk[]
@@ -113,6 +116,8 @@ export class ServedStream {
   #accept(chunk: ReceivedChunk): Accepted | undefined {
     if (this.#rejection !== undefined) return undefined
     try {
+      if ('numbered' in chunk)
+        return acceptNumbered(this.#log, chunk.numbered, chunk.payload, this.#leases.get(chunk.numbered[1]))
       if (!('batch' in chunk)) return acceptPlain(this.#log, chunk)
       const { batch, data } = chunk
       return acceptBatch(this.#log, batch, data, { lease: batch.producer && this.#leases.get(batch.producer.id) })

@@ -39,6 +39,17 @@ describe.runIf(CAN_SHARE).each(ROLES)('a pipeline into %s', role => {
     expect(await dataOf(wal)).toEqual(numbers(2000))
   })
 
+  it.each([{}, { key: 'k' }])("checks a producer's input against its first run, with %j", async shape => {
+    const { wal } = await openInRole(role, { encoding: json() })
+    const options = { ...shape, producer: { id: 'a "quoted" \\ é' } }
+    await pipeline(numbers(50), wal.writable(options))
+    expect(await wal.lastSequence(options.producer.id)).toBe(50n)
+    const rerun = pipeline(numbers(60).with(7, 0), wal.writable(options))
+    expect(await rejection(rerun)).toMatchObject({ code: 'WAL_MISMATCH', chunk: 50 })
+    const stored = await wal.replay().toArray()
+    expect(stored.map(({ data, key }) => [data, key])).toEqual(numbers(50).map(n => [n, shape.key]))
+  })
+
   it('keeps the order of the calls among streams and appends', async () => {
     const { wal } = await openInRole(role, { encoding: json() })
     const [first, second] = [wal.writable(), wal.writable()]
