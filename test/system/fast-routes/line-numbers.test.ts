@@ -8,7 +8,7 @@ import { findRoundedNumber, findUnreadableNumber } from '../../../src/codec/enco
 import type { VerbatimLine } from '../../../src/codec/encodings/verbatim.js'
 import { MAX_DEPTH } from '../../../src/core/depth.js'
 import type { WalError } from '../../../src/index.js'
-import { LineSplitter } from '../../../src/streams/line-splitter.js'
+import { VerbatimSplitter } from '../../../src/streams/verbatim-splitter.js'
 import { IS_SOAK } from '../../helpers/tier.js'
 
 const RUNS = IS_SOAK ? 5000 : 100
@@ -71,7 +71,7 @@ function outcomesOf(input: string, options: object): string[] {
   function onInvalid({ line, code, message }: WalError) {
     outcomes[line! - 1] = `${code}: ${message}`
   }
-  const splitter = new LineSplitter({ ...options, as: 'json', isVerbatim: true, onInvalid })
+  const splitter = new VerbatimSplitter({ ...options, as: 'json', onInvalid })
   for (const { chunk, line } of splitter.write([{ chunk: Buffer.from(input) }]).lines)
     outcomes[line - 1] = (chunk as VerbatimLine).bytes.toString()
   return outcomes

@@ -46,7 +46,7 @@ describe('tree shaking', () => {
   it.each([
     ['text', 3000],
     ['bytes', 3000],
-    ['lines', 18_000],
+    ['lines', 17_000],
   ])('bundles %s() in less than %i bytes', async (name, maxBytes) => {
     const { length } = await bundleWith(name)
     expect(length).toBeGreaterThan(300)
