@@ -1,0 +1,78 @@
+import { readdirSync, renameSync } from 'node:fs'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { trimWal } from '../../../src/extensions/admin/index.js'
+import { directoryStore, shipWal, verifyArchive } from '../../../src/extensions/ship/index.js'
+import { followWal, openWal, text } from '../../../src/index.js'
+import { fakeLogger } from '../../helpers/fake-logger.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
+import { walError } from '../../helpers/waiting.js'
+
+/** An outbox that has delivered four entries, and whose separate shipper has stopped after the first. */
+async function outbox() {
+  const [directory, store] = [tempDirectory('log'), directoryStore(tempDirectory('archive'))]
+  const options = { encoding: text(), logger: fakeLogger().logger }
+  const retention = { maxBytes: 2 ** 22, holdForConsumers: ['api'], deleteConsumed: true }
+  const wal = await openWal(directory, { ...options, retention })
+  onTestFinished(() => wal.close())
+  void wal.consumer('api', { checkpointIntervalMs: 1 }).run(() => {})
+
+  async function ship() {
+    await using follower = await followWal(directory, options)
+    await (await shipWal(follower, store, { logger: options.logger })).close()
+  }
+  await wal.append('a')
+  await ship()
+  for (const data of 'bcd') {
+    await wal.rotate()
+    await wal.waitForProcessed('api', await wal.append(data))
+  }
+  return { directory, options, wal, store, ship }
+}
+
+describe('the mark of a separate shipper', () => {
+  it('stops truncateBefore() with keepHeld: true at the first unshipped entry', async () => {
+    const { wal, store, ship } = await outbox()
+    await wal.truncateBefore(5, { keepHeld: true })
+    expect(wal.firstIndex).toBe(2)
+    await ship()
+    expect(await verifyArchive(store)).toMatchObject({ gaps: [], lastIndex: 4 })
+  })
+
+  it('makes truncateBefore() reject until the entries are shipped', async () => {
+    const { wal, ship } = await outbox()
+    expect(await walError(wal.truncateBefore(5), 'WAL_UNSUPPORTED')).toMatchObject({ heldBy: ['a shipper'] })
+    expect((await wal.get(2)).data).toBe('b')
+    await ship()
+    await wal.truncateBefore(5)
+    expect(wal.firstIndex).toBe(5)
+  })
+
+  it('is passed by keepHeld: false', async () => {
+    const { wal } = await outbox()
+    await wal.truncateBefore(5, { keepHeld: false })
+    expect(wal.firstIndex).toBe(5)
+  })
+
+  it('also stops a script that opens the log without retention', async () => {
+    const { wal, directory, options } = await outbox()
+    await wal.close()
+    await using script = await openWal(directory, options)
+    await walError(script.truncateBefore(5), 'WAL_UNSUPPORTED')
+  })
+
+  it('stops a trim, unless it is forced', async () => {
+    const { wal, directory } = await outbox()
+    await wal.close()
+    const consumers = [expect.stringContaining('walrus.shipper.')]
+    expect(await trimWal(directory, { before: 4 })).toMatchObject({ firstIndex: 2, consumers })
+    expect(await trimWal(directory, { before: 4, force: true })).toMatchObject({ firstIndex: 4 })
+  })
+
+  it('holds nothing once it has expired', async () => {
+    const { wal, directory } = await outbox()
+    const mark = readdirSync(`${directory}/consumers`).find(file => file.startsWith('@shipping'))!
+    renameSync(`${directory}/consumers/${mark}`, `${directory}/consumers/${mark.replace(/\d+$/, '1')}`)
+    await wal.truncateBefore(5)
+    expect(wal.firstIndex).toBe(5)
+  })
+})
