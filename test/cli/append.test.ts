@@ -42,6 +42,29 @@ it.each([
   expect(outcome).toMatchObject({ status: 1, err: expect.stringMatching(message) })
 })
 
+describe('an import that stops after it has stored lines', () => {
+  const lines = ['city\n', 'Köln\n', 'Bonn\n']
+  const file = Buffer.from(lines.join(''), 'latin1')
+
+  it('names the rest of the file, so that no line is stored twice', async () => {
+    const { err } = await walrus('append log', file)
+    const firstLine = Number(/tail -n \+(\d+)/.exec(err)![1])
+    await walrus('append log', lines.slice(firstLine - 1).join(''))
+    expect(await stored('log', 'text')).toEqual(['city', 'Köln', 'Bonn'])
+  })
+
+  it('tells a producer to import the whole file again', async () => {
+    expect((await walrus('append log --producer p', file)).err).toContain('run the same command again')
+    await walrus('append log --producer p', lines.join(''))
+    expect(await stored('log', 'text')).toEqual(['city', 'Köln', 'Bonn'])
+  })
+
+  it('never tells a producer to cut its input', async () => {
+    await walrus('append log --producer p', file)
+    expect((await walrus('append log --producer p', file)).err).not.toContain('tail -n')
+  })
+})
+
 describe('an integer that would print differently', () => {
   const record = '{"mask":-9223372036854775808}'
   const frame = Buffer.concat([Buffer.of(0, 0, 0, record.length), Buffer.from(record)])
