@@ -8,7 +8,7 @@ import type { VerificationState } from '../src/extensions/inspector/verification
 export type { EntryPage, EntryQuery, EntryReport, EntryRow } from '../src/extensions/inspector/entries.js'
 export type { KeyPage } from '../src/extensions/inspector/keys.js'
 export type { Sample, SegmentReport, VerificationState }
-export type Consumer = ReturnType<typeof consumerReport>
+export type Consumer = ReturnType<typeof consumerReport> & { isView?: true }
 
 /** The response of `api/state`. Unknown facts are omitted. */
 export interface State {

@@ -16,7 +16,8 @@ export function LastError(props: LastErrorProps) {
   if (step === 'passed')
     return (
       <p class="dim">
-        A seek has passed the last error. Start the service to resume at entry {formatCount(checkpointIndex + 1)}.
+        A seek has skipped the entry that failed. Start the service to resume at entry{' '}
+        {formatCount(checkpointIndex + 1)}.
       </p>
     )
   return (
@@ -54,7 +55,8 @@ function NextStep({
         <p class="dim">
           The handler got them in one call. To find the entry, stop the service,{' '}
           {!allowChanges && 'restart the inspector with --allow-changes, '}
-          press "Find the entry", and start the service. That skips nothing.
+          press "Find the entry", and start the service. That skips nothing, but the entries of that call before the
+          failing one are delivered again.
         </p>
         {allowChanges && (
           <button type="button" onClick={onIsolate}>

@@ -37,8 +37,13 @@ export function SeekDialog({ name, initial, onDone }: SeekDialogProps) {
       )
       .finally(() => setSeeking(false))
   }
-  // The summary and its button appear below Continue, which stays in place and keeps the focus. So neither a double
-  // click nor a second Enter can confirm.
+  const cancel = (
+    <button type="button" onClick={() => onDone()}>
+      Cancel
+    </button>
+  )
+  // The summary takes the place of Continue, and its button appears below, without the focus. So neither a double click
+  // nor a second Enter can confirm.
   return (
     <dialog ref={dialog} class="seek" onClose={() => onDone()} aria-label={`Seek ${name}`}>
       <form onSubmit={showPreview}>
@@ -52,24 +57,27 @@ export function SeekDialog({ name, initial, onDone }: SeekDialogProps) {
             onInput={event => setTo(event.currentTarget.value)}
           />
         </label>
-        <div class="controls">
-          <button type="submit" class={effect ? '' : 'primary'}>
-            Continue
-          </button>
-          <button type="button" onClick={() => onDone()}>
-            Cancel
-          </button>
-        </div>
+        {!effect && (
+          <div class="controls">
+            <button type="submit" class="primary">
+              Continue
+            </button>
+            {cancel}
+          </div>
+        )}
       </form>
       <Alert>{error}</Alert>
       {effect && (
         <>
-          <p class="warn" data-testid="effect">
+          <p class="warn effect" data-testid="effect" role="status">
             {[describeSeek(effect, 'planned'), ...effect.warnings].join(' ')}
           </p>
-          <button type="button" class="primary" disabled={isSeeking} onClick={confirm}>
-            Confirm seek
-          </button>
+          <div class="controls">
+            <button type="button" class="primary" disabled={isSeeking} onClick={confirm}>
+              Confirm seek
+            </button>
+            {cancel}
+          </div>
         </>
       )}
     </dialog>

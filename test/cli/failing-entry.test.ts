@@ -53,7 +53,7 @@ it.each([{}, { onError: 'retry' }] as const)('finds and passes the failing entry
   expect((await walrus('consumers isolate log mailer')).err).toContain('no failed call with several entries')
 
   expect((await walrus('consumers seek log mailer 138')).err).toMatch(/skipping 1 entry\n$/)
-  expect((await walrus('consumers list log')).out).toContain('A seek has passed this error')
+  expect((await walrus('consumers list log')).out).toContain('A seek has skipped the entry that failed')
   expect(await runService(options)).toEqual([[138, 300]])
   expect(await show()).not.toHaveProperty('error')
 })
