@@ -34,8 +34,8 @@ describe('a file as Windows saves it', () => {
 
 it.each([
   ['gzip', gzipSync('{"n":1}\n'), /line 1.*gzip/],
-  ['UTF-16', Buffer.from('\ufeff{"n":1}\r\n', 'utf16le'), /line 1.*UTF-16/],
-  ['indented JSON', '[\n  1\n]\n', /line 1.*indented/],
+  ['UTF-16', Buffer.from('\ufeff{"n":1}\r\n', 'utf16le'), /line 1.*UTF-16.*semantics\.md#lines/],
+  ['indented JSON', '[\n  1\n]\n', /line 1.*indented.*semantics\.md#lines/],
   ['an error after blank lines', '1\n\n\n{\n', /line 4: The line is not valid JSON/],
 ])('names the cause and the line for %s', async (_, file, message) => {
   const outcome = await walrus('append log --encoding json', file)
