@@ -48,6 +48,7 @@ describe('an import that stops after it has stored lines', () => {
 
   it('names the rest of the file, so that no line is stored twice', async () => {
     const { err } = await walrus('append log', file)
+    expect(err).toContain('. The earlier lines are stored')
     const firstLine = Number(/tail -n \+(\d+)/.exec(err)![1])
     await walrus('append log', lines.slice(firstLine - 1).join(''))
     expect(await stored('log', 'text')).toEqual(['city', 'Köln', 'Bonn'])
