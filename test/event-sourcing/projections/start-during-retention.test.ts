@@ -32,3 +32,25 @@ it("starts an empty view after the entries that retention is removing, with from
   await run.caughtUp()
   expect(view.indexes).toEqual([4])
 })
+
+it.each([false, true])("starts a listed view that 'drop-oldest' has passed, restart: %s", async restarts => {
+  const fs = new SimulatedFileSystem()
+  const retention = { maxBytes: 1 << 20, whenFull: 'drop-oldest', holdForConsumers: ['view'] } as const
+  let wal = track(await openLog(fs, { retention, startIndex: 101 }))
+  for (let n = 0; n < 40; n++) await wal.append('e'.repeat(50_000))
+  expect(wal.firstIndex).toBeGreaterThan(101)
+  expect(wal.consumers()).toMatchObject([{ name: 'view', checkpointIndex: 100 }])
+  if (restarts) {
+    await wal.close()
+    wal = track(await openLog(fs, { retention }))
+  }
+
+  const view = new ModelView()
+  const run = view.start(wal, 'view', { from: 'start' })
+  await Promise.race([run.running, wal.waitForProcessed('view', 140)])
+  expect(view.indexes.at(-1)).toBe(140)
+  expect(view.indexes[0]).toBeGreaterThan(101)
+
+  await run.stop()
+  await expect(new ModelView().start(wal, 'view', { from: 'start' }).running).rejects.toThrow('has run before')
+})
