@@ -103,6 +103,27 @@ it('refuses to seek forward after a run with concurrency, and says what another 
   expect((await walrus('consumers seek log mailer 137')).err).toContain('Those from 137 on are delivered again')
 })
 
+it('offers no skip for a consumer that has stopped with concurrency', async () => {
+  await createLog()
+  await runService({ concurrency: 4 })
+  const shown = await show()
+  expect(shown).toMatchObject({ state: 'stopped', failedIndex: 137 })
+  expect(shown).not.toHaveProperty('step')
+  expect((await walrus('consumers seek log mailer 138')).err).toContain('ran with concurrency')
+})
+
+it('names and deletes a listed reader that has never run, after retention was removed', async () => {
+  {
+    await using wal = await openWal('log', { retention: { deleteConsumed: true, holdForConsumers: ['retired'] } })
+    await wal.append('entry')
+    await wal.rotate()
+  }
+  expect((await walrus('trim log --before 2')).err).toContain('retained for: retired')
+  expect((await walrus('consumers list log')).err).toContain('consumers delete <log> retired')
+  expect((await walrus('consumers delete log retired')).err).toContain('deleted with 1 entry unprocessed')
+  expect((await walrus('trim log --before 2')).err).toContain('deleted 1 segment')
+})
+
 it('refuses to skip corrupt entries, until a repair has given them up', async () => {
   {
     await using wal = await openWal('log')

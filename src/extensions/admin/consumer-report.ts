@@ -4,6 +4,7 @@ import { withOldestRetry } from '../../checkpoints/status.js'
 import type { WriterReport } from '../../codec/metadata/health-block.js'
 import { describeError, WalError } from '../../core/errors.js'
 import { reportedKind } from '../../core/hold-kind.js'
+import { internalsOf } from '../../core/internals.js'
 import type { ConsumerInfo, RetryingKey } from '../../core/types/consumers.js'
 import type { WalBase } from '../../core/types/log.js'
 import type { WriterInfo } from '../../core/types/reports.js'
@@ -19,6 +20,8 @@ export type InspectedConsumer = Omit<ConsumerInfo, 'state' | 'active'> & {
   active: boolean | undefined
   /** The age of the oldest unprocessed entry, by its timestamp. Absent if there is none, or if it cannot be read. */
   lagMs?: number
+  /** Set if it ran with `concurrency`, and its checkpoint records which later entries are finished. */
+  hasUnfinishedKeys?: true
 }
 
 /** Adds the states in the writer's current report, and the consumers that have no checkpoint yet. */
@@ -64,13 +67,23 @@ function lossOf(consumer: ConsumerInfo, firstIndex: number, lastIndex: number): 
   return isKnown && checkpointIndex < firstIndex - 1 ? 'Unprocessed entries were deleted.' : undefined
 }
 
-/** Adds `lagMs`. */
-export async function withLagTimes(
+/** Adds `lagMs` and `hasUnfinishedKeys`. */
+export async function withDetails(
   reader: WalBase<unknown>,
   consumers: InspectedConsumer[],
 ): Promise<InspectedConsumer[]> {
+  const hasFailures = consumers.some(({ failedIndex }) => failedIndex !== undefined)
+  // A report must also work if the checkpoints cannot be read.
+  const positions = hasFailures
+    ? await internalsOf(reader)!
+        .consumers.storedPositions()
+        .catch(() => [])
+    : []
+  const concurrent = new Set(positions.filter(({ position }) => position?.hint !== undefined).map(({ name }) => name))
+
   const result = []
-  for (const consumer of consumers) {
+  for (const inspected of consumers) {
+    const consumer = concurrent.has(inspected.name) ? { ...inspected, hasUnfinishedKeys: true as const } : inspected
     const { lagEntries, checkpointIndex } = consumer
     const timestamp = lagEntries > 0 ? await timestampAfter(reader, checkpointIndex).catch(() => undefined) : undefined
     if (timestamp === undefined) result.push(consumer)
@@ -81,14 +94,14 @@ export async function withLagTimes(
 
 type WithErrorText<T> = Omit<T, 'error'> & { error?: string }
 
-export type ConsumerReport = WithErrorText<Omit<InspectedConsumer, 'retries'>> & {
+export type ConsumerReport = WithErrorText<Omit<InspectedConsumer, 'retries' | 'hasUnfinishedKeys'>> & {
   retries?: WithErrorText<RetryingKey>[]
   step?: FailureStep
 }
 
 /** Replaces the errors with their messages, because JSON.stringify() turns an Error into `{}`. */
 export function consumerReport(inspected: InspectedConsumer): ConsumerReport {
-  const { retries, ...consumer } = withOldestRetry(inspected)
+  const { retries, hasUnfinishedKeys, ...consumer } = withOldestRetry(inspected)
   const step = failureStep(inspected)
   return { ...withErrorText(consumer), ...(retries && { retries: retries.map(withErrorText) }), ...(step && { step }) }
 }
@@ -119,7 +132,7 @@ export function withLastRetries(
  *
  * - `'isolate'`: the call had several entries, so the cause must be found first.
  * - `'restart'`: that was requested, and the next run finds it.
- * - `'skip'`: the entry is known, or its batch with `wholeBatches`.
+ * - `'skip'`: the entry is known, or its batch with `wholeBatches`. Not after a run with `concurrency`, whose seek is refused.
  * - `'passed'`: a seek has moved past them, and the error lasts only until the next run.
  */
 export type FailureStep = 'isolate' | 'restart' | 'skip' | 'passed'
@@ -139,6 +152,6 @@ function failureStep(consumer: InspectedConsumer): FailureStep | undefined {
   if (failedIndex === undefined || retryingKeys !== undefined || reportedKind(consumer) !== 'consumer') return undefined
   if (LOG_ERRORS.includes(Object.getOwnPropertyDescriptor(Object(error), 'code')?.value)) return undefined
   if ((lastFailedIndex ?? failedIndex) <= checkpointIndex) return state === 'retrying' ? undefined : 'passed'
-  if (lastFailedIndex === undefined || isolate === 'done') return 'skip'
+  if (lastFailedIndex === undefined || isolate === 'done') return consumer.hasUnfinishedKeys ? undefined : 'skip'
   return isolate ? 'restart' : 'isolate'
 }
