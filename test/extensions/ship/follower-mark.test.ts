@@ -55,6 +55,16 @@ describe('the shipper of a follower, beside deleteConsumed', () => {
     await expect.poll(() => wal.firstIndex).toBe(2)
   })
 
+  it.each(['flush', 'waitForShipped'])('lets truncateBefore() pass as soon as %s() has resolved', async method => {
+    const { wal, follower, store, logger } = await outbox()
+    const shipper = await shipWal(follower, store, { logger })
+    await wal.waitForProcessed('api', await wal.append('a'))
+    await follower.catchUp()
+    await (method === 'flush' ? shipper.flush() : shipper.waitForShipped(1))
+    await wal.truncateBefore(2)
+    expect(wal.firstIndex).toBe(2)
+  })
+
   it('does not pause a full log', async () => {
     const { wal, deliver, endOutage } = await duringOutage()
     for (let n = 0; n < 30; n++) await deliver('x'.repeat(16_000))
