@@ -110,5 +110,6 @@ it('lets a service create its log in the empty stream that a failed attempt has 
     subject.startsWith('wal.sales.ctl') && ++claims === 1 ? REFUSED : send(),
   )
   await serviceFixture(nc, 'sales').startOwner({}, connection)
-  expect(claims).toBe(2)
+  // The third control record says that aggregates() uses the log.
+  await expect.poll(() => claims).toBe(3)
 })

@@ -1,4 +1,5 @@
 import { describe, expect, test } from 'vitest'
+import { internalsOf } from '../../../src/core/internals.js'
 import { aggregates, type Wal } from '../../../src/index.js'
 import { ModelView } from '../../event-sourcing/projections/model-view.js'
 import { until, walError } from '../../helpers/waiting.js'
@@ -33,14 +34,13 @@ export function holdsSuite(createFixture: FixtureFactory): void {
     test('stores the checkpoint of a consumer that has caught up, and then passes it', async () => {
       const wal = await createFixture().open()
       const consumer = wal.consumer('mailer', { checkpointIntervalMs: 3_600_000 })
-      let storedIndex = 0
-      consumer.on('checkpoint', index => (storedIndex = index))
       await consumer.checkpoint()
       const running = consumer.run(() => {})
       for (const data of 'abc') await consumer.waitForProcessed(await wal.append(data))
 
       await wal.truncateBefore(4)
-      expect([wal.firstIndex, storedIndex]).toEqual([4, 3])
+      expect(wal.firstIndex).toBe(4)
+      expect(await internalsOf(wal)!.consumers.storedPositions()).toMatchObject([{ name: 'mailer', index: 3 }])
       await Promise.all([consumer.stop(), running])
     })
 
