@@ -1,4 +1,4 @@
-import type { ReadableLog } from '../core/backend.js'
+import type { ReadableLog } from '../core/backend/log.js'
 import { isDeletion } from '../core/deletions.js'
 import type { IndexBounds } from '../core/keys.js'
 import type { EntryMetadata } from '../core/types/entries.js'

@@ -1,4 +1,4 @@
-import type { CheckpointRecord, StoredCheckpoint } from '../core/backend.js'
+import type { CheckpointRecord, StoredCheckpoint } from '../core/backend/checkpoint-store.js'
 import { WalError } from '../core/errors.js'
 import type { FileSystem } from '../file-system/types.js'
 import { succeeds } from '../util/promises.js'

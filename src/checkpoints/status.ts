@@ -1,8 +1,8 @@
 /* Converts between a stored checkpoint and the errors and status that are reported for its consumer. */
 
-import type { Position, StoredFailure } from '../core/backend.js'
+import type { StoredFailure } from '../core/backend/checkpoint-store.js'
 import { describeError, isError, WalError } from '../core/errors.js'
-import { ifCopied } from '../core/position.js'
+import { ifCopied, type Position } from '../core/position.js'
 import type { ConsumerInfo } from '../core/types/consumers.js'
 import { show } from '../core/validate.js'
 import { defineFields } from '../util/define-fields.js'

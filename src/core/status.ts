@@ -5,7 +5,9 @@
  * Every kind of log is 'closing' from the call of close() until it has released everything, even if it fails before or
  * during that time. docs/internals/architecture.md shows what each state does to a call.
  */
-import type { LogStatus } from './backend.js'
+import type { WalBase } from './types/log.js'
+
+export type LogStatus = WalBase<unknown>['status']
 
 /** Whether the log has neither failed nor begun to close. */
 export function isWorking({ status }: { readonly status: LogStatus }): boolean {

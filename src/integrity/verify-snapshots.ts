@@ -1,4 +1,4 @@
-import type { LogHistory } from '../core/backend.js'
+import type { LogHistory } from '../core/position.js'
 import type { FileSystem } from '../file-system/types.js'
 import { findLostViews, type LogOfViews, readViewHolds, type StoredViews } from '../segments/snapshots/lost-views.js'
 import { type OnBytes, OpenSnapshots } from '../segments/snapshots/open-snapshots.js'

@@ -1,4 +1,5 @@
-import type { CursorOptions, LogCursor, LogReader } from '../core/backend.js'
+import type { CursorOptions, LogCursor } from '../core/backend/cursor.js'
+import type { LogReader } from '../core/backend/log.js'
 import type { WalError } from '../core/errors.js'
 import type { History } from '../core/history.js'
 import { isWorking } from '../core/status.js'

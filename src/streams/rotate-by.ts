@@ -1,5 +1,5 @@
 import { VerbatimLine } from '../codec/encodings/verbatim.js'
-import type { RotationValue } from '../core/backend.js'
+import type { RotationValue } from '../core/backend/admission.js'
 import { refusedResult, refusePromise } from '../core/callbacks.js'
 import { show } from '../core/validate.js'
 import { sourceValue } from './producer.js'

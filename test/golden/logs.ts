@@ -1,4 +1,4 @@
-import type { LogBackend } from '../../src/core/backend.js'
+import type { LogBackend } from '../../src/core/backend/log.js'
 import { internalsOf } from '../../src/core/internals.js'
 import type { Encoding } from '../../src/core/types/entries.js'
 import type { Wal } from '../../src/core/types/log.js'

@@ -1,5 +1,5 @@
 import { text } from '../../src/codec/encodings/encoding.js'
-import type { Log } from '../../src/core/backend.js'
+import type { Log } from '../../src/core/backend/log.js'
 import { internalsOf } from '../../src/core/internals.js'
 import type { Encoding } from '../../src/core/types/entries.js'
 import { type MemoryWalOptions, openMemoryWal } from '../../src/extensions/testing/index.js'

@@ -1,6 +1,6 @@
 import { firstValueFrom, retry, skipWhile } from 'rxjs'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import type { Follower } from '../../src/core/backend.js'
+import type { Follower } from '../../src/core/backend/log.js'
 import { WalError } from '../../src/core/errors.js'
 import { internalsOf } from '../../src/core/internals.js'
 import type { SimulatedFileSystem } from '../../src/extensions/testing/index.js'

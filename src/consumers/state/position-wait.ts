@@ -1,4 +1,5 @@
-import type { LogCursor, ReadableLog } from '../../core/backend.js'
+import type { LogCursor } from '../../core/backend/cursor.js'
+import type { ReadableLog } from '../../core/backend/log.js'
 import type { WalError } from '../../core/errors.js'
 import type { Clock } from '../../util/clock.js'
 

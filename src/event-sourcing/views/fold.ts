@@ -1,5 +1,6 @@
 import { jsonOutputOf } from '../../codec/encodings/encoding.js'
-import type { LogCursor, ReadableLog } from '../../core/backend.js'
+import type { LogCursor } from '../../core/backend/cursor.js'
+import type { ReadableLog } from '../../core/backend/log.js'
 import { refusedResult, refusePromise } from '../../core/callbacks.js'
 import { isDeletion } from '../../core/deletions.js'
 import { WalError } from '../../core/errors.js'

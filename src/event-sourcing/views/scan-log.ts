@@ -1,5 +1,5 @@
 import { concat, defer, EMPTY, from, ignoreElements, Observable, type Subscriber } from 'rxjs'
-import type { Log } from '../../core/backend.js'
+import type { Log } from '../../core/backend/log.js'
 import { internalsOf } from '../../core/internals.js'
 import { isClosing } from '../../core/status.js'
 import type { Wal, WalBase } from '../../core/types/log.js'

@@ -1,5 +1,5 @@
 import { decodeData } from '../../codec/encodings/encoding.js'
-import type { Log } from '../../core/backend.js'
+import type { Log } from '../../core/backend/log.js'
 import { assertBatchEntries } from '../../core/batch-limits.js'
 import { isErased } from '../../core/erased.js'
 import type { Entry } from '../../core/types/entries.js'

@@ -1,6 +1,6 @@
 import { AsyncResource } from 'node:async_hooks'
 import type { Observable, Subscription } from 'rxjs'
-import type { Log } from '../../core/backend.js'
+import type { Log } from '../../core/backend/log.js'
 import { refusedResult, refusePromise } from '../../core/callbacks.js'
 import { unsupported } from '../../core/capabilities.js'
 import { logClosed, WalError } from '../../core/errors.js'

@@ -1,7 +1,7 @@
 // The changes that the CLI and the inspector make to a consumer, and the rules of the runbook that limit them.
 
 import { type RunFailure, summarizeError } from '../../checkpoints/status.js'
-import type { ConsumerPosition } from '../../core/backend.js'
+import type { ConsumerPosition } from '../../core/backend/checkpoint-store.js'
 import { WalError } from '../../core/errors.js'
 import { viewOfHold } from '../../core/hold-kind.js'
 import { internalsOf } from '../../core/internals.js'

@@ -1,4 +1,4 @@
-import type { LogBackend, ReadableLog } from '../../core/backend.js'
+import type { LogBackend, ReadableLog } from '../../core/backend/log.js'
 import { hasRetention } from '../../core/capabilities.js'
 import { hasFact, IS_EVENT_STORE } from '../../core/log-facts.js'
 

@@ -1,4 +1,4 @@
-import type { CursorOptions } from '../../core/backend.js'
+import type { CursorOptions } from '../../core/backend/cursor.js'
 import { internalsOf } from '../../core/internals.js'
 import type { WalBase } from '../../core/types/log.js'
 import type { Chunk } from '../../core/types/reading.js'

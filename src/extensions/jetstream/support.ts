@@ -1,4 +1,4 @@
-import type { LogSupport } from '../../core/backend.js'
+import type { LogSupport } from '../../core/backend/log.js'
 import { SUPPORTS_ALL } from '../../core/capabilities.js'
 
 /**

@@ -1,4 +1,4 @@
-import type { AcceptBatchOptions } from '../../core/backend.js'
+import type { AcceptBatchOptions } from '../../core/backend/admission.js'
 import { checkSequence, copyEntryOptions } from '../../core/entry.js'
 import { keyRule, type ProducerLease } from '../../core/keys.js'
 import type { IndexRange } from '../../core/types/reports.js'

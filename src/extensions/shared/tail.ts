@@ -1,4 +1,4 @@
-import type { CursorOptions, LogCursor } from '../../core/backend.js'
+import type { CursorOptions, LogCursor } from '../../core/backend/cursor.js'
 import { logClosed } from '../../core/errors.js'
 import type { Chunk } from '../../core/types/reading.js'
 import type { FollowLog } from '../../file-log/follower.js'

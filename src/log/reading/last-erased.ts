@@ -1,4 +1,4 @@
-import type { ReadableLog } from '../../core/backend.js'
+import type { ReadableLog } from '../../core/backend/log.js'
 import { isErased } from '../../core/erased.js'
 
 /** Reads the log from `from` on, and returns the index of the last erased entry, or 0. */

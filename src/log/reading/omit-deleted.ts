@@ -1,4 +1,4 @@
-import type { ReadableLog } from '../../core/backend.js'
+import type { ReadableLog } from '../../core/backend/log.js'
 import { findDeletion, hides } from '../../core/deletions.js'
 import { markErased } from '../../core/erased.js'
 import type { Deletion } from '../../core/keys.js'

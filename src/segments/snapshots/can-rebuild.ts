@@ -1,5 +1,4 @@
-import type { LogEpoch } from '../../core/backend.js'
-import { originIndex } from '../../core/position.js'
+import { type LogEpoch, originIndex } from '../../core/position.js'
 
 /** Which entries a log, a copy or an archived state still has. */
 export interface RemainingEntries {

@@ -1,5 +1,4 @@
-import type { LogHistory } from '../../core/backend.js'
-import { divergenceAt, entryIdAt, parsePosition } from '../../core/position.js'
+import { divergenceAt, entryIdAt, type LogHistory, parsePosition } from '../../core/position.js'
 import type { SnapshotMetadata } from './snapshot-file.js'
 
 /** What a log, or a copy of it, contains. */

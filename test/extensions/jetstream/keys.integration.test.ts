@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { describe, expect, it } from 'vitest'
-import type { LogBackend } from '../../../src/core/backend.js'
+import type { LogBackend } from '../../../src/core/backend/log.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import type { Wal } from '../../../src/core/types/log.js'
 import { turns, walError } from '../../helpers/waiting.js'

@@ -1,5 +1,5 @@
 import { beforeEach, describe } from 'vitest'
-import type { Log } from '../../../src/core/backend.js'
+import type { Log } from '../../../src/core/backend/log.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import type { StreamInputOptions, Wal } from '../../../src/index.js'
 import { IS_WINDOWS } from '../../helpers/platform.js'

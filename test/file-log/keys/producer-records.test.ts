@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import type { LogBackend } from '../../../src/core/backend.js'
+import type { LogBackend } from '../../../src/core/backend/log.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import { backupWal, copyWal, repairWal } from '../../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'

@@ -1,4 +1,4 @@
-import type { Log } from '../../../src/core/backend.js'
+import type { Log } from '../../../src/core/backend/log.js'
 import type { Encoding } from '../../../src/core/types/entries.js'
 
 /** An empty log whose backend is exposed, with fault injection. */

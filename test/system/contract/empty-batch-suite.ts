@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { LogBackend } from '../../../src/core/backend.js'
+import type { LogBackend } from '../../../src/core/backend/log.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import type { Wal } from '../../../src/core/types/log.js'
 import { walError } from '../../helpers/waiting.js'

@@ -1,5 +1,5 @@
 import { describe } from 'vitest'
-import type { Log } from '../../../src/core/backend.js'
+import type { Log } from '../../../src/core/backend/log.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import { abortSuite } from './abort-suite.js'
 import { aggregatesSuite } from './aggregates-suite.js'

@@ -13,7 +13,7 @@
  */
 
 import { basename, dirname, join } from 'node:path'
-import type { ConsumerPosition } from '../../../core/backend.js'
+import type { ConsumerPosition } from '../../../core/backend/checkpoint-store.js'
 import { hasRetention } from '../../../core/capabilities.js'
 import { logClosed, WalError } from '../../../core/errors.js'
 import { internalsOf, type WalInternals } from '../../../core/internals.js'

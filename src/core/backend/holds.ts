@@ -1,0 +1,59 @@
+import type { HoldKind } from '../hold-kind.js'
+import type { HeldInfo } from '../types/events.js'
+
+/** How readers keep entries from being deleted. A writer has it even without the option `retention`. */
+export interface LogRetention {
+  /** Protects a reader's unread entries. Returns a function that releases the hold. */
+  hold(hold: RetentionHold): () => void
+  holdAdvanced(): void
+  /** Bytes retained only because the named reader still needs `heldFrom`. Undefined without retention. */
+  heldBytes(name: string, heldFrom: number): number | undefined
+  /** The consumer or shipper that holds the lowest index. Without `retention`, every consumer counts. */
+  lowestHold(): Promise<LowestHold | undefined>
+  /** The holds that retention honors, or all in a log without retention. It leaves out those of write streams. */
+  effectiveHolds(): RetentionHold[]
+  /** The same, after the holders that need an entry up to `index` had a moment to store their progress. */
+  settledHolds(index: number): Promise<RetentionHold[]>
+  /** Set if other processes can hold entries. Brings effectiveHolds() up to date with their checkpoints or marks. */
+  refreshHolds?: () => Promise<void>
+  /** JetStream only. From then on, retention neither removes entries nor pauses the log. */
+  disable?(): void
+}
+
+/** A reader that retention waits for. */
+export interface RetentionHold {
+  /** The name under which errors and events report the holder. */
+  readonly name: string
+  readonly kind: HoldKind
+  /** Set if the hold stands in for a consumer that is listed in `retention.holdForConsumers` but has no checkpoint. */
+  readonly lacksCheckpoint?: boolean
+  /** Set by a shipper whose archive never forgets erased entries. */
+  readonly keepsErased?: boolean
+  /** The first index to keep, or undefined for none. Called on every retention pass. */
+  heldFrom(): number | undefined
+  /** Replaces heldFrom() while a write lacks space, if that keeps some entries only as a precaution. */
+  neededFrom?(): number
+  /** The first index that a consumer has yet to process. Unlike heldFrom(), it counts progress that is not stored yet. */
+  pendingFrom?(): number
+  /** Whether the holder is at work in this process, so that it can be expected to advance. Only affects logging. */
+  isRunning?(): boolean
+  /** Whether the consumer has had a handle since the log was opened. Only affects logging. */
+  wasOpened?(): boolean
+  /** Called when a write lacks space. Stores progress that has been made, so that the hold can advance. */
+  flush?(): Promise<void> | void
+  /** Makes a holder that lets entries collect take those up to `index` now. Resolves when it has, or has stopped. */
+  hurry?(index: number): Promise<void> | undefined
+  /** The checkpoint on which heldFrom() rests. Nothing may be deleted on its word while it needs a sync. */
+  readonly checkpoint?: { readonly needsSync: boolean; sync(): Promise<void> }
+  /** Called after each rotation of a file log with retention. */
+  onRotate?(): void
+  /** Called when `heldBytes` grows. */
+  onHeld?(held: Omit<HeldInfo, 'consumer'>): void
+}
+
+export interface LowestHold extends Pick<RetentionHold, 'name' | 'kind'> {
+  /** The first index to keep. */
+  readonly from: number
+}
+
+export type FindHold = () => Promise<LowestHold | undefined>

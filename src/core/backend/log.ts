@@ -1,0 +1,221 @@
+/*
+ * The interfaces in this folder are all that streams, consumers and transactions know about a log, so they work on every
+ * backend. Unless stated otherwise, a method can be called concurrently and in any status, and fails only with a
+ * WalError, or with a TypeError for data that the encoding does not accept.
+ */
+import type { EventEmitter } from 'node:events'
+import type { CorruptionRecord } from '../corruption.js'
+import type { WalError } from '../errors.js'
+import type { CompleteEntry, KeyIndex, ProducerLease, ProducerState } from '../keys.js'
+import type { LogStatus } from '../status.js'
+import type { Encoding, Entry, EntryInput, EntryOptions } from '../types/entries.js'
+import type { WalEvents } from '../types/events.js'
+import type {
+  BackupReport,
+  CompactOptions,
+  CompactReport,
+  IndexRange,
+  Progress,
+  SegmentInfo,
+  WalStats,
+} from '../types/reports.js'
+import type { AcceptBatchOptions, AcceptOptions, NumberedChunks, SizeLimits } from './admission.js'
+import type { CursorOptions, LogCursor } from './cursor.js'
+import type { FindHold, LogRetention } from './holds.js'
+import type { ServedLog } from './served-log.js'
+import type { StateCache } from './state-cache.js'
+import type { LogControl, WriterLease } from './writer.js'
+
+/** What a read-only handle of a log can do to keep up with the writer. */
+export interface Follower {
+  /** Resolves once the follower has seen everything that was committed before the call. */
+  refresh(): Promise<void>
+  /** Like refresh(), but rejects if the writer's files stay unreadable. Absent on JetStream, whose refresh() rejects. */
+  refreshOrFail?(): Promise<void>
+  /** Like refresh(), but also waits briefly for entries that the writer has acknowledged and not published yet. */
+  reachWriter(): Promise<void>
+  /** See `WalBase.catchUp`. */
+  catchUp(signal?: AbortSignal): Promise<void>
+  /** Only on a shared log, whose readers must not notice a lag. Catches up, and returns the log's end at the call. */
+  reachEnd?: (() => Promise<number>) | undefined
+}
+
+export interface LogReader<T> {
+  /** Set if and only if this is a follower. The reading side of a shared log is one, even in the owner's process. */
+  readonly follower?: Follower
+  /** Why the log has failed, if it has. */
+  readonly failure: WalError | undefined
+  readonly encoding: Encoding<never, T>
+  /** Identifies the log in messages: its directory, or `jetstream/<name>`. */
+  readonly name: string
+  readonly firstIndex: number
+  /** The last assigned index. That entry may not be committed yet. */
+  readonly lastIndex: number
+  /** The last index stored as the `sync` policy requires. Readers never see later entries. */
+  readonly committedIndex: number
+  /** The last index known to be on stable storage. */
+  readonly durableIndex: number
+  /** Writers only. What `committedIndex` was before a failure lowered it to `durableIndex`, or 0. */
+  readonly endAtFailure?: number
+  readonly supports: LogSupport
+  readonly status: LogStatus
+  readonly events: EventEmitter<WalEvents>
+  /**
+   * Resolves once `committedIndex >= index`. Callers that wait for the same commit share one promise. A caller that may
+   * give up passes its `signal`, so that the log rejects and forgets the wait.
+   */
+  committed(index: number, signal?: AbortSignal): Promise<void>
+  /** Resolves once `durableIndex >= index`. Starts a sync if necessary, which `signal` does not interrupt. */
+  durable(index: number, signal?: AbortSignal): Promise<void>
+  /** Opens a cursor. Validates `from` synchronously: throws WAL_INDEX_OUT_OF_RANGE, WAL_TRUNCATED or WAL_CLOSED. */
+  cursor(options?: CursorOptions<T>): LogCursor<T>
+  /** Calls the listener once, when the log fails (with the error) or closes. Returns an unsubscribe function. */
+  onEnd(listener: (error: WalError | undefined) => void): () => void
+  /**
+   * Calls the listener when truncateAfter() or reset() takes effect: the indexes, epochs and segments have just changed,
+   * and no index has been reused. A follower calls it when it sees the truncation. Returns an unsubscribe function.
+   */
+  onTailTruncation(listener: TruncationListener): () => void
+  /** Writers only. */
+  readonly retention?: LogRetention
+  /** Writers only. */
+  readonly writer?: LogControl
+  /** JetStream writers only. */
+  readonly lease?: WriterLease
+}
+
+/** `keptIndex` is the last surviving entry, or 0 after a reset. */
+export type TruncationListener = (keptIndex: number, range: TruncatedRange) => void
+
+/** The last index of a log after and before a tail truncation. After `reset(n)`, `lastIndex` is `n - 1`. */
+export interface TruncatedRange {
+  readonly lastIndex: number
+  readonly previousLastIndex: number
+  /** False after the reset of an empty log, which only changes its indexes and producers. */
+  readonly hasRemovedEntries: boolean
+}
+
+/** The optional methods that a backend supports. The others fail with WAL_UNSUPPORTED. */
+export interface LogSupport {
+  readonly rotate: boolean
+  readonly truncateAfter: boolean
+  readonly reset: boolean
+  readonly segments: boolean
+  readonly sync: boolean
+  readonly waitForDurable: boolean
+}
+
+export interface Log<T, In = T> extends LogReader<T> {
+  readonly retention: LogRetention
+  readonly writer: LogControl
+  readonly sizeLimits: SizeLimits
+  /**
+   * Encodes, copies and queues one entry, and returns its index. Ignores `highWaterMark`. Has no effect if it throws
+   * WAL_CLOSED, WAL_FAILED, WAL_NO_SPACE, WAL_ENTRY_TOO_LARGE, WAL_INVALID_ENTRY or WAL_WRONG_EXPECTED_INDEX.
+   */
+  accept(data: In, options?: AcceptOptions): number
+  /** Like accept(), for an atomic batch. Also throws WAL_BATCH_TOO_LARGE. */
+  acceptBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): IndexRange
+  /** Encodes `data` into a new buffer without appending it. Throws WAL_INVALID_ENTRY or WAL_ENTRY_TOO_LARGE. */
+  encode(data: In, metadata?: EntryOptions): Uint8Array
+  /** Like acceptBatch(), for data returned by encode(). */
+  acceptEncoded(entries: readonly EntryInput<Uint8Array>[], options?: AcceptBatchOptions): IndexRange
+  /**
+   * Call this right after accepting an entry of a numbered producer. Accepts each payload as its next chunk, and returns its
+   * new state. Stops at backpressure, and before a payload that it would have to reject.
+   */
+  acceptNumbered(chunks: NumberedChunks): ProducerState
+  /** Whether the uncommitted bytes exceed `highWaterMark`, or a tail truncation is running. */
+  readonly isBacklogFull: boolean
+  /** Whether the backlog is full, or has many commits. */
+  readonly writableNeedDrain: boolean
+  /**
+   * Resolves when the caller may append again: backpressure has ended and the log is not paused.
+   * Rejects if the log fails or closes.
+   */
+  drained(signal?: AbortSignal): Promise<void>
+  /** Resolves when all accepted entries are synced or, with `sync: 'never'`, committed. */
+  settled(): Promise<void>
+  /** Rejects with an error from accept(). A conflict or duplicate first waits for the competing entry to commit. */
+  confirmRejection(error: unknown): Promise<never>
+  /** Reserves a producer id for one stream. Throws WAL_PRODUCER_ACTIVE. */
+  leaseProducer(id: string): ProducerLease
+}
+
+/** The backend of a WalBase. */
+export interface ReadableLog<T> extends LogReader<T> {
+  readonly keyIndex: KeyIndex
+  readonly corruption: CorruptionRecord
+  /** File logs only. Where the durable part of the newest segment ends, which an index alone does not show. */
+  readonly durableEnd?: { segmentId: number; offset: number; index: number }
+  /** File logs only. See `Manifest`. */
+  readonly compactions?: number
+  /** Changes as soon as reads come from a rewritten file, in which entries that were read before may be erased. */
+  readonly rewrites?: number
+  readonly erasures?: number
+  /** The last index when truncateBefore() last deleted entries, or 0. It changes together with `firstIndex`. */
+  readonly endAtTruncation: number
+  /** The bits of log-facts.ts. */
+  readonly facts: number
+  /** File writers only. */
+  readonly states?: StateCache
+  /** The number of committed producers, if that is known without waiting. */
+  readonly producerCount?: number | undefined
+  /** Why the log is unhealthy although it is open. Only for health(), because the log may still be usable. */
+  readonly problem?: string | undefined
+  /** Set on the log that `serve` and `onOwner` receive. */
+  served?: ServedLog
+  get(index: number): Promise<Entry<T>>
+  /** Reads several entries, in the requested order, with less I/O than separate get() calls. */
+  getAll?(indexes: readonly number[]): Promise<Entry<T>[]>
+  /** Reads undecoded entries, including stubs, in order. May stop after about `maxBytes`, but reads at least one. */
+  getStored(indexes: readonly number[], maxBytes: number): Promise<Entry<Buffer>[]>
+  /** Throws WAL_UNSUPPORTED if the entry cannot be read synchronously. */
+  getSync(index: number): Entry<T>
+  segmentInfos(): SegmentInfo[]
+  stats(): Omit<WalStats, 'openTransactions' | 'consumers'>
+  close(): Promise<void>
+}
+
+/** The backend of a Wal. Methods that `supports` excludes are never called. */
+export interface LogBackend<T, In = T> extends Log<T, In>, ReadableLog<T> {
+  readonly retention: LogRetention
+  readonly writer: LogControl
+  /** Like accept(), but resolves when the entry is committed. Never throws synchronously. */
+  append(data: In, options?: AcceptOptions): Promise<number>
+  /** Like acceptBatch(), but resolves after the commit, and adds the `version` of `options.key`. Never throws. */
+  appendBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): Promise<IndexRange>
+  /** With `findHold`, it stops at the hold that this returns when the truncation has its turn. */
+  truncateBefore(index: number, findHold?: FindHold): Promise<void>
+  reset(nextIndex: number): Promise<void>
+  /** Like `writer.resume()`, for a backend that must first retry other work. */
+  resume?(): Promise<void>
+  /** Seals the active segment. Resolves with undefined if it was empty. */
+  rotate(): Promise<SegmentInfo | undefined>
+  /**
+   * Copies the durable entries into a new directory. Rejects with WAL_IO (also if the directory exists), WAL_NO_SPACE,
+   * WAL_CLOSED, WAL_FAILED, WAL_TRUNCATED (entries were removed before they were copied), or the signal's reason.
+   */
+  backup(directory: string, options?: BackupOptions): Promise<BackupReport>
+  /** See `Wal.compact`. Rejects with WAL_UNSUPPORTED, and names the alternative, if entries cannot be erased in place. */
+  compact(options: CompactOptions): Promise<CompactReport>
+}
+
+export interface BackupOptions {
+  hardLinks?: boolean | undefined
+  signal?: AbortSignal
+  /** Reports segment bytes, including hard-linked ones. Copying is the first half and verifying the second. An exception aborts the backup. */
+  onProgress?: (progress: Progress) => void
+}
+
+export interface CopyCursor<T> extends Pick<LogCursor<T>, 'close'> {
+  next(): Promise<readonly CompleteEntry<T>[] | undefined>
+}
+
+/** Reads a range with everything that a copy must store, including stubs and producer states. */
+export function cursorForCopy<T>(
+  log: LogReader<T>,
+  range: Pick<CursorOptions<T>, 'from' | 'to' | 'onBatchEnd' | 'decode'>,
+): CopyCursor<T> {
+  return log.cursor({ ...range, live: false, withErased: true, withProducers: true }) as CopyCursor<T>
+}

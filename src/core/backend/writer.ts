@@ -1,0 +1,79 @@
+import type { WalError } from '../errors.js'
+import type { ProducerStates } from '../keys.js'
+import type { Entry, EntryInput } from '../types/entries.js'
+import type { IndexRange } from '../types/reports.js'
+
+/** The calls that go straight to the LogWriter, because they are the same on every backend. */
+export interface LogControl {
+  readonly conditions: AcceptedState
+  readonly accepted: AcceptedEntries
+  /** The error that appends are rejected with while the log is paused. */
+  readonly pauseError: WalError | undefined
+  /** Whether the pause is ordinary backpressure: the log is at `retention.maxBytes`, a hold advances, and no append is refused. */
+  readonly isPauseRoutine: boolean
+  /** Set while retention or `keepHeld` removes entries, which a new hold can no longer keep. Resolves when that has ended. */
+  readonly removal: Promise<void> | undefined
+  /** Set while calls that were made earlier have not reached the writer. See expectAppends(). */
+  readonly expectedAppends: Promise<unknown> | undefined
+  /** Announces calls that will append once `ready`, which must not reject, resolves. Until then, the log needs a drain. */
+  expectAppends(ready: Promise<void>): void
+  /** The first step of acceptBatch(). It stops at the first entry that exceeds a size limit. */
+  encodeBatch(entries: readonly EntryInput<unknown>[]): Uint8Array[]
+  /** The promise of a write call for entries that were accepted in this same call stack. See `QueuedCommit.wait`. */
+  acknowledged(range: IndexRange, signal?: AbortSignal): Promise<IndexRange>
+  /** Records that an accepted entry has no promise, so that close() rejects if it is discarded. */
+  markSubmitted(index: number): void
+  /** Resolves when all accepted entries are on stable storage. */
+  sync(signal?: AbortSignal): Promise<void>
+  /** Makes everything committed durable, including empty batches. Does not wait for disk space. */
+  syncCommitted(): Promise<void>
+  /** Later appends are written once `ready`, which must not reject, has resolved. Syncs go on meanwhile. */
+  writeAfter(ready: Promise<void>): void
+  resume(): Promise<void>
+  truncateAfter(index: number): Promise<void>
+  deleteProducer(id: string): Promise<void>
+  /** Durably replaces all producers, after the entries accepted so far. Atomic only per producer. */
+  replaceProducers(states: ProducerStates): Promise<void>
+  /** Durably adds bits of log-facts.ts, ahead of the entries that are accepted later. */
+  recordFacts(facts: number): Promise<void>
+}
+
+/** The keys and producers after all accepted writes. */
+export interface AcceptedState {
+  version(key: string): number
+  /** Resolves when the producer's last accepted batch is committed, even if it is empty. Rejects as its append would. */
+  producerCommitted(id: string): Promise<void>
+}
+
+/** Shows entries before their commit. Each is the caller's own copy, with a `checksum` of 0. */
+export interface AcceptedEntries {
+  /** Passes on each entry that is accepted from now on. Returns an unsubscribe function. */
+  listen(listener: AcceptedListener): () => void
+  /**
+   * The entries that a batch without options gets if it is accepted next, and in this same call stack.
+   * @throws If the storage cannot take that batch.
+   */
+  preview(payloads: readonly Uint8Array[]): Entry<Buffer>[]
+}
+
+/** Both methods run inside the append, so they must not throw or call the program's code. */
+export interface AcceptedListener {
+  /** Spares the copy of an entry that the listener already has. */
+  wants(index: number): boolean
+  receive(entry: Entry<Buffer>): void
+}
+
+/** Tells a writer whether another one may have taken over, so that its own state may be old. */
+export interface WriterLease {
+  readonly isConfirmed: boolean
+  /**
+   * Returns a promise if another writer may have taken over, and rejects it unless none has. `get()`,
+   * `keyIndex.query()`, bounded cursors and conflicts wait for it by themselves.
+   */
+  confirm(): Promise<void> | undefined
+  /**
+   * Resolves once it is proven that this was still the writer at some moment after the monotonic `time`, or returns
+   * undefined if that is known already. Unlike `confirm()`, it does not rely on the lease.
+   */
+  confirmAfter(time: number): Promise<void> | undefined
+}
