@@ -2,8 +2,8 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
+import { realFixtures } from '../helpers/log-fixture.js'
 import { requireTools } from '../helpers/machine.js'
-import { realFixtures } from '../system/contract/fixture.js'
 
 // Between fork and exec, a child process shares its parent's descriptors and so keeps a released lock alive.
 it('openWal() retries a lock that is briefly held without a recorded owner', async () => {

@@ -2,8 +2,8 @@ import { mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Wal } from '../../src/index.js'
-import { recipeCode } from '../docs/programs.js'
 import { fromRoot } from '../helpers/project.js'
+import { recipeCode } from '../helpers/samples/programs.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
 interface Message {

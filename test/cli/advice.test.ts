@@ -6,7 +6,7 @@ import { nodeFileSystem } from '../../src/file-system/node.js'
 import { openWal, text } from '../../src/index.js'
 import { withOverrides } from '../../src/util/overrides.js'
 import { badInode, badSector } from '../helpers/bad-sector.js'
-import { useWorkingDirectory, walrus } from './in-process.js'
+import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 
 useWorkingDirectory()
 

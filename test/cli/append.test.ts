@@ -6,7 +6,7 @@ import { describe, expect, it } from 'vitest'
 import { z } from 'zod'
 import { backupWal, repairWal } from '../../src/extensions/admin/index.js'
 import { bytes, type Encoding, json, openWal, structured, text } from '../../src/index.js'
-import { useWorkingDirectory, walrus } from './in-process.js'
+import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 
 useWorkingDirectory()
 

@@ -2,8 +2,8 @@ import { cpSync, existsSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { backupWal, verifyWal } from '../../src/extensions/admin/index.js'
 import { openWal } from '../../src/index.js'
+import { indexes, useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 import { openLog } from '../helpers/open-log.js'
-import { indexes, useWorkingDirectory, walrus } from './in-process.js'
 
 useWorkingDirectory()
 const lock = { acquire: async () => ({ release: async () => undefined }) }

@@ -2,9 +2,9 @@ import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { inspectWal, repairWal } from '../../src/extensions/admin/index.js'
 import type { WalOptions } from '../../src/index.js'
+import { indexes, useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 import { openLog } from '../helpers/open-log.js'
 import { IS_WINDOWS } from '../helpers/platform.js'
-import { indexes, useWorkingDirectory, walrus } from './in-process.js'
 
 useWorkingDirectory()
 

@@ -4,8 +4,8 @@ import { beforeEach, expect, it } from 'vitest'
 import { diagnose } from '../../src/cli/doctor.js'
 import { expectedGrowth } from '../../src/cli/volume.js'
 import { openWal, snapshotStore, text } from '../../src/index.js'
+import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 import { HAS_FILE_MODES } from '../helpers/platform.js'
-import { useWorkingDirectory, walrus } from './in-process.js'
 
 useWorkingDirectory()
 beforeEach(async () => {

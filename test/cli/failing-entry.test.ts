@@ -1,7 +1,7 @@
 import { cpSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { openWal, type RunOptions } from '../../src/index.js'
-import { useWorkingDirectory, walrus } from './in-process.js'
+import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 
 useWorkingDirectory()
 

@@ -3,9 +3,9 @@ import { readdirSync } from 'node:fs'
 import { firstValueFrom } from 'rxjs'
 import { expect, it } from 'vitest'
 import { scanLog } from '../../src/rxjs.js'
-import { eventually, openFollower, openWriter, startServer, storedData } from '../extensions/jetstream/helpers.js'
-import { freePort } from '../extensions/jetstream/server.js'
-import { useWorkingDirectory, walrus } from './in-process.js'
+import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
+import { eventually, openFollower, openWriter, startServer, storedData } from '../helpers/jetstream/logs.js'
+import { freePort } from '../helpers/jetstream/server.js'
 
 const VIEW = { initial: () => 0, evolve: (count: number) => count + 1 }
 /** Its base64 form still fits in the `max_payload` of the link. */

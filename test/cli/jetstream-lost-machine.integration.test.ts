@@ -1,11 +1,11 @@
 import { once } from 'node:events'
 import { connect } from 'node:net'
 import { expect, it, onTestFinished } from 'vitest'
-import { Program } from '../extensions/jetstream/guide-programs.js'
-import { eventually } from '../extensions/jetstream/helpers.js'
+import { program } from '../helpers/cli/shell.js'
+import { eventually } from '../helpers/jetstream/logs.js'
 import { runNodeInTempDir } from '../helpers/process.js'
 import { assertBuildIsFresh } from '../helpers/project.js'
-import { program } from './shell.js'
+import { Program } from '../helpers/samples/jetstream-programs.js'
 
 /** Less than the 127 s after which Linux gives up on a connection. */
 const TIMEOUT_MS = 100_000

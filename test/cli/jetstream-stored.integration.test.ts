@@ -1,9 +1,9 @@
 import { firstValueFrom } from 'rxjs'
 import { expect, it } from 'vitest'
 import { scanLog } from '../../src/rxjs.js'
-import { openWriter, uniqueName } from '../extensions/jetstream/helpers.js'
-import { oneServer } from '../extensions/jetstream/one-server.js'
-import { walrus } from './in-process.js'
+import { walrus } from '../helpers/cli/in-process.js'
+import { openWriter, uniqueName } from '../helpers/jetstream/logs.js'
+import { oneServer } from '../helpers/jetstream/one-server.js'
 
 const nats = oneServer()
 const urlOf = (name: string) => `nats://127.0.0.1:${nats.server.port}/${name}`

@@ -1,7 +1,7 @@
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { beforeEach, expect, it } from 'vitest'
 import { directoryStore, restoreWal } from '../../src/extensions/ship/index.js'
-import { useWorkingDirectory, walrus } from './in-process.js'
+import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 
 const KEYS: Record<string, Buffer> = { default: Buffer.alloc(32, 1), second: Buffer.alloc(32, 2) }
 const BOTH = '--key-file old --key-file new'

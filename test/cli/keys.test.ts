@@ -1,8 +1,8 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { inspectWal } from '../../src/extensions/admin/index.js'
+import { indexes, useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 import { openLog } from '../helpers/open-log.js'
-import { indexes, useWorkingDirectory, walrus } from './in-process.js'
 
 useWorkingDirectory()
 

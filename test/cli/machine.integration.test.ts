@@ -1,9 +1,9 @@
 import { chownSync, readdirSync } from 'node:fs'
 import { expect, it } from 'vitest'
+import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 import { requireRoot } from '../helpers/machine.js'
 import { openLog } from '../helpers/open-log.js'
 import { execFileSync } from '../helpers/sync-process.js'
-import { useWorkingDirectory, walrus } from './in-process.js'
 
 useWorkingDirectory()
 

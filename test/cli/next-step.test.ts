@@ -6,10 +6,10 @@ import { directoryStore, restoreWal, shipWal } from '../../src/extensions/ship/i
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import { project, type Wal } from '../../src/index.js'
 import { scanLog } from '../../src/rxjs.js'
+import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { openLog } from '../helpers/open-log.js'
 import { readProjectFile } from '../helpers/project-files.js'
-import { useWorkingDirectory, walrus } from './in-process.js'
 
 useWorkingDirectory()
 

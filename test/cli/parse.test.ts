@@ -1,7 +1,7 @@
 import { expect, it } from 'vitest'
 import { archiveAge, entryFilter, time } from '../../src/cli/parse.js'
 import { json } from '../../src/index.js'
-import { walrus } from './in-process.js'
+import { walrus } from '../helpers/cli/in-process.js'
 
 it.each(['6m', '1.5m', '6m15d', '15d6m', '6m12h'])('refuses to delete beyond %s, which could mean months', text => {
   expect(() => archiveAge('--max-age', text)).toThrow('months or minutes')

@@ -3,8 +3,8 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { describe, expect, it } from 'vitest'
 import { openWal, text } from '../../src/index.js'
+import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 import { execFileSync } from '../helpers/sync-process.js'
-import { useWorkingDirectory, walrus } from './in-process.js'
 
 useWorkingDirectory()
 

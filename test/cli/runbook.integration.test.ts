@@ -1,10 +1,10 @@
 import { mkdirSync, readFileSync, symlinkSync } from 'node:fs'
 import { expect, it } from 'vitest'
+import { useWorkingDirectory } from '../helpers/cli/in-process.js'
+import { installCommand } from '../helpers/cli/shell.js'
 import { requireRoot } from '../helpers/machine.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { spawnSync } from '../helpers/sync-process.js'
-import { useWorkingDirectory } from './in-process.js'
-import { installCommand } from './shell.js'
 
 useWorkingDirectory()
 

@@ -3,7 +3,7 @@ import { firstValueFrom } from 'rxjs'
 import { expect, it } from 'vitest'
 import { json, openWal, type Wal } from '../../src/index.js'
 import { scanLog } from '../../src/rxjs.js'
-import { fileContents, useWorkingDirectory, walrus } from './in-process.js'
+import { fileContents, useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 
 useWorkingDirectory()
 

@@ -5,7 +5,7 @@ import { FLAG_ENDS_BATCH, FLAG_HAS_HEADERS, type FormatName } from '../../src/co
 import { storedPayload } from '../../src/codec/record/stored-payload.js'
 import { encodeHeaders } from '../../src/core/entry.js'
 import { WalError } from '../../src/core/errors.js'
-import { headerFor } from './segment-bytes.js'
+import { headerFor } from '../helpers/segments/segment-bytes.js'
 
 const OVERSIZED_LENGTH = Buffer.from([200, 0, 0, 0, 0x7b, 0x7d])
 const withHeaderText = (text: string) => Buffer.from(storedPayload(Buffer.from('data'), { headers: Buffer.from(text) }))

@@ -11,8 +11,8 @@ import {
   startSegmentScan,
   walkSegment,
 } from '../../src/segments/reading/scan.js'
-import { formats, headerFor } from './segment-bytes.js'
-import { commits, entry, runWalkInMemory, write } from './written-segment.js'
+import { formats, headerFor } from '../helpers/segments/segment-bytes.js'
+import { commits, entry, runWalkInMemory, write } from '../helpers/segments/written-segment.js'
 
 function scan(format: Format, name: FormatName, bytes: Buffer): ScanReport {
   const header = headerFor(name)

@@ -4,7 +4,7 @@ import { BinaryFormat } from '../../src/codec/binary/binary.js'
 import { allocateMemory, EntryPositions, startScan } from '../../src/codec/bytes/memory.js'
 import { wasmCodec } from '../../src/codec/bytes/wasm.js'
 import { FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION } from '../../src/codec/record/format.js'
-import { headerFor } from './segment-bytes.js'
+import { headerFor } from '../helpers/segments/segment-bytes.js'
 
 const header = headerFor('binary')
 const format = new BinaryFormat(header.logId)

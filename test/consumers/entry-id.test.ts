@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import { internalsOf } from '../../src/core/internals.js'
 import { followWal, openWal, text, type WalFollower } from '../../src/index.js'
+import { fill, open, range } from '../helpers/consumers/logs.js'
 import { walError } from '../helpers/waiting.js'
-import { fill, open, range } from './helpers.js'
 
 const ids = (wal: WalFollower<unknown>) =>
   Promise.all(range(wal.firstIndex, wal.committedIndex).map(index => wal.entryId(index)))

@@ -2,8 +2,8 @@ import { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { describe, expect, it } from 'vitest'
 import type { Entry } from '../../src/core/types/entries.js'
+import { fill, open, runUntil } from '../helpers/consumers/logs.js'
 import { turns, walError } from '../helpers/waiting.js'
-import { fill, open, runUntil } from './helpers.js'
 
 describe('checkpoint() of an iterated consumer', () => {
   it('refuses to cover what a stream has read ahead, even after the stream has ended', async () => {

@@ -2,8 +2,8 @@
 import { describe, expect, it } from 'vitest'
 import { internalsOf } from '../../src/core/internals.js'
 import type { RunOptions, Wal, WalConsumer } from '../../src/index.js'
+import { SteadySource } from '../helpers/consumers/steady-source.js'
 import { openLog } from '../helpers/open-log.js'
-import { SteadySource } from './steady-source.js'
 
 interface Scene {
   wal: Wal<string>

@@ -4,9 +4,9 @@ import { describe, expect, it } from 'vitest'
 import type { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import type { Entry } from '../../src/index.js'
 import { deferred } from '../../src/util/waiters.js'
+import { fill, open, range, runUntil } from '../helpers/consumers/logs.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { walError } from '../helpers/waiting.js'
-import { fill, open, range, runUntil } from './helpers.js'
 
 const PATH = '/log/consumers/view'
 const SLOT_BYTES = 4096

@@ -1,13 +1,13 @@
-// What all backends share is in test/system/contract/holds-suite.ts.
+// What all backends share is in test/contract/holds-suite.ts.
 import { describe, expect, it, vi } from 'vitest'
 import { internalsOf } from '../../src/core/internals.js'
 import { copyWal, repairWal, trimWal } from '../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { followWal, health, openWal, text } from '../../src/index.js'
+import { fill } from '../helpers/consumers/logs.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { openLog } from '../helpers/open-log.js'
 import { until, walError } from '../helpers/waiting.js'
-import { fill } from './helpers.js'
 
 const LISTED = { retention: { maxBytes: 2 ** 30, holdForConsumers: ['export'] } }
 

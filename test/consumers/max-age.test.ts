@@ -1,8 +1,8 @@
 import { describe, expect, it, vi } from 'vitest'
 import { health } from '../../src/api/health.js'
+import { range } from '../helpers/consumers/logs.js'
+import { MODES, outage } from '../helpers/consumers/runs.js'
 import { turns, until } from '../helpers/waiting.js'
-import { MODES, outage } from './fixtures.js'
-import { range } from './helpers.js'
 
 describe('maxAgeMs', () => {
   it.each(MODES)('gives up each old entry without a call, with %j', async mode => {

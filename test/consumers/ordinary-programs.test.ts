@@ -9,9 +9,9 @@ import { forwardToHttp } from '../../src/extensions/http/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { type Entry, followWal, json, openWal, type Wal, type WalFollower } from '../../src/index.js'
 import { consume } from '../../src/rxjs.js'
+import { range } from '../helpers/consumers/logs.js'
 import { serve } from '../helpers/http-server.js'
 import { until } from '../helpers/waiting.js'
-import { range } from './helpers.js'
 
 // A check against the misuse of checkpoint(index) or `from` must not refuse any of these programs.
 

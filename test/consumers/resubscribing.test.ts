@@ -2,9 +2,9 @@ import { EMPTY, lastValueFrom, merge, type Observable, of, retry, takeWhile, tap
 import { describe, expect, it } from 'vitest'
 import { type Entry, followWal, text } from '../../src/index.js'
 import { type ConsumeOptions, type ConsumeProgress, consume } from '../../src/rxjs.js'
+import { fill, indexes, open, range } from '../helpers/consumers/logs.js'
 import { closeAfterEach, directory } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
-import { fill, indexes, open, range } from './helpers.js'
 
 const track = closeAfterEach()
 

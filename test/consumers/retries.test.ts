@@ -2,11 +2,11 @@
 
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { RunOptions } from '../../src/core/types/consumers.js'
+import { range } from '../helpers/consumers/logs.js'
+import { filled, outage, quickly, retryOnce, start, withBatches, withUndecodable } from '../helpers/consumers/runs.js'
 import { ManualClock } from '../helpers/manual-clock.js'
+import { VirtualClock } from '../helpers/virtual-clock.js'
 import { until, walError } from '../helpers/waiting.js'
-import { filled, outage, quickly, retryOnce, start, withBatches, withUndecodable } from './fixtures.js'
-import { range } from './helpers.js'
-import { VirtualClock } from './virtual-clock.js'
 
 describe("'retry'", () => {
   it('repeats the same chunk, with a backoff before every call', async () => {

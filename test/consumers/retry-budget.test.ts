@@ -3,10 +3,10 @@
 import { describe, expect, it } from 'vitest'
 import type { RunOptions } from '../../src/core/types/consumers.js'
 import type { Entry } from '../../src/core/types/entries.js'
+import { range } from '../helpers/consumers/logs.js'
+import { filled } from '../helpers/consumers/runs.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { turns, until } from '../helpers/waiting.js'
-import { filled } from './fixtures.js'
-import { range } from './helpers.js'
 
 const CONCURRENCY = 8
 /** The failures before the run slows down: 50 in a row, and one for each slot. */

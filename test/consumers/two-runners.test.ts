@@ -4,9 +4,9 @@ import { expect, it } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import { followWal } from '../../src/file-log/follow.js'
+import { keep, recordingLogger } from '../helpers/consumers/runs.js'
 import { openLog } from '../helpers/open-log.js'
 import { until, walError } from '../helpers/waiting.js'
-import { keep, recordingLogger } from './fixtures.js'
 
 async function setUp() {
   const fileSystem = new SimulatedFileSystem()

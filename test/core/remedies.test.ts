@@ -7,9 +7,9 @@ import { directoryStore, shipWal } from '../../src/extensions/ship/index.js'
 import { exportToPrometheus } from '../../src/extensions/telemetry/prometheus.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { bytes, followWal, json, openWal, type Wal } from '../../src/index.js'
-import { sharedFixture } from '../extensions/shared/helpers.js'
 import { openLog } from '../helpers/open-log.js'
 import { CAN_SHARE } from '../helpers/platform.js'
+import { sharedFixture } from '../helpers/shared/fixture.js'
 
 it('names json() for an object in a log without an encoding, and says that it needs a new log', async () => {
   const disk = new SimulatedFileSystem()

@@ -10,9 +10,9 @@ import { inspectorFor } from '../../src/extensions/inspector/index.js'
 import { openJetStreamWal } from '../../src/extensions/jetstream/index.js'
 import { pruneArchive, restoreWal, s3, shipWal, verifyArchive } from '../../src/extensions/ship/index.js'
 import { openWal, readModel, type Wal } from '../../src/index.js'
-import { useWorkingDirectory, walrus } from '../cli/in-process.js'
-import { MemoryStore } from '../extensions/ship/memory-store.js'
+import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 import { openLog } from '../helpers/open-log.js'
+import { MemoryStore } from '../helpers/ship/memory-store.js'
 import { rejection } from '../helpers/waiting.js'
 
 useWorkingDirectory()

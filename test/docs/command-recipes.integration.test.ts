@@ -5,7 +5,7 @@ import { transformSync } from 'rolldown/utils'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
-import { recipeCode } from './programs.js'
+import { recipeCode } from '../helpers/samples/programs.js'
 
 beforeAll(assertBuildIsFresh)
 

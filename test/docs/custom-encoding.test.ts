@@ -5,7 +5,7 @@ import { expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { type Encoding, json, openWal } from '../../src/index.js'
 import { scanLog } from '../../src/rxjs.js'
-import { sample } from './programs.js'
+import { sample } from '../helpers/samples/programs.js'
 
 /** Each call returns a new encoder, as a restart does. */
 function encodingOfGuide(): Encoding<State> {

@@ -8,13 +8,13 @@ import { Redis } from 'ioredis'
 import { transformSync } from 'rolldown/utils'
 import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { json, openWal } from 'walrus-wal'
-import { killProcess, NatsServer } from '../extensions/jetstream/server.js'
+import { killProcess, NatsServer } from '../helpers/jetstream/server.js'
+import { range } from '../helpers/log-fixture.js'
 import { requireTools } from '../helpers/machine.js'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
+import { recipeCode } from '../helpers/samples/programs.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { range } from '../system/contract/fixture.js'
-import { recipeCode } from './programs.js'
 
 const KILLS = 6
 const PER_ROUND = 150

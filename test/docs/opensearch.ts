@@ -4,7 +4,7 @@ import { cpSync, mkdirSync, mkdtempSync, realpathSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { onTestFinished, vi } from 'vitest'
-import { freePort } from '../extensions/jetstream/server.js'
+import { freePort } from '../helpers/jetstream/server.js'
 import { findTool, requireTools } from '../helpers/machine.js'
 
 /** Starts a single OpenSearch node that lives until the test ends. */

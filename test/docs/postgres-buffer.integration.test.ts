@@ -3,11 +3,11 @@ import { chmodSync, renameSync, symlinkSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import { connectTest, type PostgresServer, startPgBouncer, startPostgres } from '../examples/postgres-server.js'
+import { connectTest, type PostgresServer, startPgBouncer, startPostgres } from '../helpers/postgres/server.js'
 import { startProgram } from '../helpers/program.js'
 import { readProjectFile } from '../helpers/project-files.js'
+import { sample, writeProgram } from '../helpers/samples/programs.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { sample, writeProgram } from './programs.js'
 import { replace } from './request-server.js'
 
 const WAIT = { timeout: 60_000, interval: 10 }

@@ -6,9 +6,9 @@ import { expect, it, onTestFinished } from 'vitest'
 import { projectToPostgres } from '../../src/extensions/postgres/index.js'
 import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { json } from '../../src/index.js'
-import { usePostgres } from '../extensions/postgres/harness.js'
+import { usePostgres } from '../helpers/postgres/harness.js'
 import { readProjectFile } from '../helpers/project-files.js'
-import { sample, writeProgram } from './programs.js'
+import { sample, writeProgram } from '../helpers/samples/programs.js'
 
 const GUIDE = 'guides/store-and-forward.md'
 const { site, logOptions, sql } = usePostgres()

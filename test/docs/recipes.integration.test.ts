@@ -8,7 +8,7 @@ import { transformSync } from 'rolldown/utils'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { runNode } from '../helpers/process.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
-import { recipeCode } from './programs.js'
+import { recipeCode } from '../helpers/samples/programs.js'
 
 const ingestion = readFileSync(fromRoot('docs/guides/exactly-once-ingestion.md'), 'utf8').split(/^## /m)
 const [, importer] = /```ts\n(.*?)\/\/ Usage/s.exec(ingestion.find(section => section.startsWith('From a file'))!)!

@@ -9,14 +9,14 @@ import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished, 
 import { json, openWal, readModel, type Wal } from 'walrus-wal'
 import { projectToPostgres } from 'walrus-wal/postgres'
 import { scanLog } from 'walrus-wal/rxjs'
-import { connectTest, type PostgresServer, resetSchema, startPostgres } from '../examples/postgres-server.js'
+import { range } from '../helpers/log-fixture.js'
 import { requireRoot } from '../helpers/machine.js'
 import { HAS_SQLITE } from '../helpers/platform.js'
+import { connectTest, type PostgresServer, resetSchema, startPostgres } from '../helpers/postgres/server.js'
 import { programDirectory, startProgram } from '../helpers/program.js'
+import { commandsOf, remedyOf, SHELL_PRELUDE, sectionOf } from '../helpers/samples/backup-page.js'
+import { recipeCode, writeProgram } from '../helpers/samples/programs.js'
 import { execFileSync } from '../helpers/sync-process.js'
-import { range } from '../system/contract/fixture.js'
-import { commandsOf, remedyOf, SHELL_PRELUDE, sectionOf } from './backup-page.js'
-import { recipeCode, writeProgram } from './programs.js'
 
 const WAIT = { timeout: 60_000, interval: 100 }
 const logger = { debug() {}, info() {}, warn() {}, error() {} }

@@ -1,8 +1,8 @@
 // Builds server processes from the samples of the ingestion guide.
 import { expect } from 'vitest'
-import { eventually } from '../extensions/jetstream/helpers.js'
+import { eventually } from '../helpers/jetstream/logs.js'
 import { startProgram } from '../helpers/program.js'
-import { sample } from './programs.js'
+import { sample } from '../helpers/samples/programs.js'
 
 export const PAGE = 'guides/exactly-once-ingestion.md'
 

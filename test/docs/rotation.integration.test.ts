@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import { runNode } from '../helpers/process.js'
-import { recipeCode, writeProgram } from './programs.js'
+import { recipeCode, writeProgram } from '../helpers/samples/programs.js'
 
 it('processes every segment under retention, however slow the work is', async () => {
   const recipe = recipeCode('sealed-segments')

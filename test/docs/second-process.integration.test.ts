@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import { startProgram } from '../helpers/program.js'
 import { replaceOnce } from '../helpers/replace.js'
-import { recipeCode, writeProgram } from './programs.js'
+import { recipeCode, writeProgram } from '../helpers/samples/programs.js'
 
 const recipe = recipeCode('projection-in-a-second-process')
 

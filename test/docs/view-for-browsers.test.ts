@@ -8,7 +8,7 @@ import { expect, it, onTestFinished } from 'vitest'
 import { json } from '../../src/index.js'
 import { scanLog } from '../../src/rxjs.js'
 import { openLog } from '../helpers/open-log.js'
-import { sample } from './programs.js'
+import { sample } from '../helpers/samples/programs.js'
 
 it('computes each message once for all viewers, and gives a late viewer the latest', async () => {
   await using wal = await openLog(undefined, { encoding: json<string>() })

@@ -3,11 +3,11 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { readdirSync } from 'node:fs'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
-import { eventually } from '../extensions/jetstream/helpers.js'
+import { eventually } from '../helpers/jetstream/logs.js'
 import { requireTools } from '../helpers/machine.js'
 import { assertBuildIsFresh, projectRoot } from '../helpers/project.js'
 import { readProjectFile } from '../helpers/project-files.js'
-import { workingDirectory } from './harness.js'
+import { workingDirectory } from '../helpers/samples/run-examples.js'
 
 beforeAll(() => {
   assertBuildIsFresh()

@@ -5,10 +5,10 @@ import type * as Example from '../../examples/integrations/jetstream.js'
 import { flights } from '../../examples/support/flights.js'
 import { followJetStreamWal } from '../../src/extensions/jetstream/index.js'
 import { json } from '../../src/index.js'
-import { NatsCluster } from '../extensions/jetstream/cluster.js'
+import { NatsCluster } from '../helpers/jetstream/cluster.js'
 import { runNodeInTempDir } from '../helpers/process.js'
-import { compileExamples } from './compile.js'
-import { importExample } from './harness.js'
+import { compileExamples } from '../helpers/samples/compile-examples.js'
+import { importExample } from '../helpers/samples/run-examples.js'
 
 it('stores each flight once through the loss of the leader, and a second run', async () => {
   const cluster = await NatsCluster.start()

@@ -7,8 +7,8 @@ import { Admin, Producer, stringSerializers } from '@platformatic/kafka'
 import { afterAll, afterEach, beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { followWal, openWal } from 'walrus-wal'
 import { withoutChanceWarnings } from '../helpers/printed.js'
+import { compileExamples } from '../helpers/samples/compile-examples.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { compileExamples } from './compile.js'
 import { type KafkaServer, startKafka } from './kafka-server.js'
 
 let server: KafkaServer

@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { Admin } from '@platformatic/kafka'
 import { onTestFinished, vi } from 'vitest'
-import { freePort, killProcess } from '../extensions/jetstream/server.js'
+import { freePort, killProcess } from '../helpers/jetstream/server.js'
 import { fromRoot } from '../helpers/project.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 

@@ -12,12 +12,12 @@ import { MeterProvider, PeriodicExportingMetricReader } from '@opentelemetry/sdk
 import { BasicTracerProvider, BatchSpanProcessor } from '@opentelemetry/sdk-trace-base'
 import { expect, it, onTestFinished } from 'vitest'
 import { type DurableExporterOptions, openDurableExporter } from '../../examples/integrations/otlp-exporter.js'
-import { startSink } from '../extensions/http/sink.js'
-import { freePort } from '../extensions/jetstream/server.js'
+import { startSink } from '../helpers/http-sink.js'
+import { freePort } from '../helpers/jetstream/server.js'
+import { range } from '../helpers/log-fixture.js'
 import { requireTools } from '../helpers/machine.js'
 import { programDirectory } from '../helpers/program.js'
 import { IS_SOAK } from '../helpers/tier.js'
-import { range } from '../system/contract/fixture.js'
 
 /** Each function connects the real SDK to the exporter. `emit()` creates one item that contains `name`. */
 const SIGNALS = {

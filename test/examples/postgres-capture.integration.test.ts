@@ -7,12 +7,12 @@ import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { json, openWal } from 'walrus-wal'
 import type { Change } from '../../examples/exactly-once-ingestion/postgres-capture.js'
+import { type PostgresServer, startPostgres } from '../helpers/postgres/server.js'
 import { withoutChanceWarnings } from '../helpers/printed.js'
 import { fromRoot } from '../helpers/project.js'
+import { compileExamples } from '../helpers/samples/compile-examples.js'
 import { execFileSync } from '../helpers/sync-process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { compileExamples } from './compile.js'
-import { type PostgresServer, startPostgres } from './postgres-server.js'
 
 let server: PostgresServer
 let pool: pg.Pool

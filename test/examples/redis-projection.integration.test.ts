@@ -8,8 +8,8 @@ import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { json, openWal } from 'walrus-wal'
 import { requireTools } from '../helpers/machine.js'
 import { runNode } from '../helpers/process.js'
+import { compileExamples } from '../helpers/samples/compile-examples.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { compileExamples } from './compile.js'
 import { spawnInstance, writeInstance } from './view-instance.js'
 
 let compiled: string

@@ -4,12 +4,12 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { openJetStreamWal } from '../../src/extensions/jetstream/index.js'
 import { json } from '../../src/index.js'
-import { createLog } from '../extensions/jetstream/guide-programs.js'
-import { eventually, startNodes, startServer } from '../extensions/jetstream/helpers.js'
-import { freePort, killProcess } from '../extensions/jetstream/server.js'
+import { eventually, startNodes, startServer } from '../helpers/jetstream/logs.js'
+import { freePort, killProcess } from '../helpers/jetstream/server.js'
 import { CAN_STRIP_TYPES } from '../helpers/platform.js'
 import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
-import { workingDirectory } from './harness.js'
+import { createLog } from '../helpers/samples/jetstream-programs.js'
+import { workingDirectory } from '../helpers/samples/run-examples.js'
 
 const succeeds = async (response: Promise<Response>) => (await response.catch(() => undefined))?.ok
 

@@ -1,4 +1,4 @@
-import { writeWorkload } from './harness.js'
+import { writeWorkload } from '../helpers/samples/run-examples.js'
 
 export type Message = { readings: { data: { number: number } }[] } | { lost: { firstIndex: number; lastIndex: number } }
 

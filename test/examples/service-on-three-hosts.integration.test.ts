@@ -5,10 +5,10 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { followJetStreamWal } from '../../src/extensions/jetstream/index.js'
 import { json } from '../../src/index.js'
-import { NatsCluster } from '../extensions/jetstream/cluster.js'
-import { createLogOn } from '../extensions/jetstream/guide-programs.js'
-import { freePort, killProcess } from '../extensions/jetstream/server.js'
-import { compileExamples } from './compile.js'
+import { NatsCluster } from '../helpers/jetstream/cluster.js'
+import { freePort, killProcess } from '../helpers/jetstream/server.js'
+import { compileExamples } from '../helpers/samples/compile-examples.js'
+import { createLogOn } from '../helpers/samples/jetstream-programs.js'
 
 const eventually = <T>(check: () => T | Promise<T>) => vi.waitFor(check, { timeout: 100_000, interval: 100 })
 

@@ -7,9 +7,9 @@ import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { verifyWal } from '../../src/extensions/admin/index.js'
 import { json as jsonEncoding, openWal } from '../../src/index.js'
 import { serve } from '../helpers/http-server.js'
+import { Mount } from '../helpers/kernel/fixtures.js'
 import { requireRoot } from '../helpers/machine.js'
-import { Mount } from '../system/kernel/fixtures.js'
-import { compileExamples } from './compile.js'
+import { compileExamples } from '../helpers/samples/compile-examples.js'
 import { type Message, writeSensorProgram } from './sensor.js'
 
 requireRoot('mount')

@@ -5,10 +5,10 @@ import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { File, FileSystem } from '../../src/file-system/types.js'
 import { nextTurn } from '../../src/util/timers.js'
+import { CountingFileSystem } from '../helpers/disks/counting-file-system.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { CountingFileSystem } from '../system/guard/counting-file-system.js'
 
 const track = closeAfterEach(() => undefined)
 const SCATTERED = Array.from({ length: 20 }, (_, i) => 200 - 9 * i)

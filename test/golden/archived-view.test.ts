@@ -4,7 +4,7 @@ import { beforeAll, beforeEach, describe, expect, it } from 'vitest'
 import { scanLog } from '../../src/event-sourcing/views/scan-log.js'
 import { directoryStore, shipWal } from '../../src/extensions/ship/index.js'
 import { json, type Wal } from '../../src/index.js'
-import { useWorkingDirectory, walrus } from '../cli/in-process.js'
+import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 import { openLog } from '../helpers/open-log.js'
 import { fromRoot } from '../helpers/project.js'
 

@@ -7,9 +7,9 @@ import type { WalBase } from '../../src/core/types/log.js'
 import { openJetStreamWal } from '../../src/extensions/jetstream/index.js'
 import { json, text } from '../../src/index.js'
 import { scanLog } from '../../src/rxjs.js'
-import { openFollower, openWriter, startServer } from '../extensions/jetstream/helpers.js'
-import { NatsServer } from '../extensions/jetstream/server.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
+import { openFollower, openWriter, startServer } from '../helpers/jetstream/logs.js'
+import { NatsServer } from '../helpers/jetstream/server.js'
 import { fromRoot } from '../helpers/project.js'
 
 /**

@@ -2,7 +2,7 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { rmSync, writeFileSync } from 'node:fs'
 import { expect, onTestFinished } from 'vitest'
-import { freePort } from '../extensions/jetstream/server.js'
+import { freePort } from './jetstream/server.js'
 import { tempDirectory } from './temp-directory.js'
 
 /** By default a plain `proxy_pass`, with nginx's default buffering. Returns its port once the upstream answers there. */

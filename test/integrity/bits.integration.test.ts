@@ -3,8 +3,8 @@ import { openBlock } from '../../src/codec/metadata/block.js'
 import { MANIFEST_MAGIC, WATERMARK_MAGIC } from '../../src/codec/metadata/manifest.js'
 import { decodeSegmentHeader } from '../../src/codec/metadata/segment-header.js'
 import { directory } from '../helpers/open-log.js'
+import { closedImage, type Files, type Image, killedImage, withBitFlipped } from '../helpers/segments/image.js'
 import { IS_SOAK } from '../helpers/tier.js'
-import { closedImage, type Files, type Image, killedImage, withBitFlipped } from './image.js'
 import { type Outcome, sweep } from './outcome.js'
 
 const HEADER_BYTES = 4096

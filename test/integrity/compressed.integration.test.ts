@@ -5,10 +5,18 @@ import { backupWal, inspectWal, repairWal, trimWal, verifyWal } from '../../src/
 import { bytes, followWal } from '../../src/index.js'
 import { compressed, isGzip } from '../helpers/compressed.js'
 import { type BytesWal, directory, openBytes } from '../helpers/open-log.js'
+import {
+  closedImage,
+  type Files,
+  type Image,
+  killedImage,
+  restore,
+  withBitFlipped,
+  withFile,
+} from '../helpers/segments/image.js'
 import { readAll } from '../helpers/small-log.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { useTuning } from '../helpers/use-tuning.js'
-import { closedImage, type Files, type Image, killedImage, restore, withBitFlipped, withFile } from './image.js'
 import { checkOutcome, sweep } from './outcome.js'
 
 useTuning({ compressedBlockBytes: 2048 })

@@ -2,7 +2,6 @@ import { describe, expect, it } from 'vitest'
 import { verifyWal } from '../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { directory, openBytes } from '../helpers/open-log.js'
-import { readAll } from '../helpers/small-log.js'
 import {
   closedImage,
   type Files,
@@ -13,7 +12,8 @@ import {
   killedImage,
   restore,
   withFile,
-} from './image.js'
+} from '../helpers/segments/image.js'
+import { readAll } from '../helpers/small-log.js'
 import { checkOutcome, sweep } from './outcome.js'
 
 const HEADER_BYTES = 4096

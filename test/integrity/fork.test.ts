@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import { verifyWal } from '../../src/extensions/admin/index.js'
 import { type BytesWal, directory, openBytes } from '../helpers/open-log.js'
+import { closedImage, type Files, filesIn, restore, withFile } from '../helpers/segments/image.js'
 import { readAll, type Written } from '../helpers/small-log.js'
-import { closedImage, type Files, filesIn, restore, withFile } from './image.js'
 import { checkOutcome } from './outcome.js'
 
 async function extendCopy(files: Files, write: (wal: BytesWal) => Promise<unknown>) {

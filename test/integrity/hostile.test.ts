@@ -5,10 +5,10 @@ import { inspectWal, repairWal, verifyWal } from '../../src/extensions/admin/ind
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { FileSystem } from '../../src/file-system/types.js'
 import { directory, openBytes } from '../helpers/open-log.js'
+import { rechecksumBlock } from '../helpers/segments/rechecksum.js'
 import { segmentsIn, threeSegments } from '../helpers/small-log.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { rejection } from '../helpers/waiting.js'
-import { rechecksumBlock } from '../system/crash/structure/rechecksum.js'
 
 const [PREDECESSOR_ID, PREDECESSOR_END, PREDECESSOR_LAST, LARGEST_ENTRY, LAST_TERM] = [240, 248, 256, 168, 296]
 

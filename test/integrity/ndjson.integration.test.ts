@@ -1,8 +1,16 @@
 import { describe, expect, it } from 'vitest'
 import { verifyWal } from '../../src/extensions/admin/index.js'
 import { type BytesWal, directory } from '../helpers/open-log.js'
+import {
+  closedImage,
+  type Files,
+  fillThreeSegments,
+  killedImage,
+  restore,
+  withBitFlipped,
+  withFile,
+} from '../helpers/segments/image.js'
 import { IS_SOAK } from '../helpers/tier.js'
-import { closedImage, type Files, fillThreeSegments, killedImage, restore, withBitFlipped, withFile } from './image.js'
 import { checkOutcome, type Outcome, sweep } from './outcome.js'
 
 /** Odd, so that every bit position is covered. */

@@ -3,8 +3,8 @@ import type { RecoveryReport } from '../../src/core/types/reports.js'
 import type { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { WalError } from '../../src/index.js'
 import { openBytes } from '../helpers/open-log.js'
+import { type Files, type Image, restore } from '../helpers/segments/image.js'
 import type { Written } from '../helpers/small-log.js'
-import { type Files, type Image, restore } from './image.js'
 
 /** The acceptable outcomes for a corrupt log: all entries, a WalError, or a reported torn write. */
 export type Outcome =

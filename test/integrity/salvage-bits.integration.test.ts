@@ -6,7 +6,7 @@ import { walkEntries } from '../../src/integrity/salvage.js'
 import { auditContent } from '../../src/segments/reading/audit.js'
 import type { Walk } from '../../src/segments/reading/window.js'
 import type { BytesWal } from '../helpers/open-log.js'
-import { closedImage } from './image.js'
+import { closedImage } from '../helpers/segments/image.js'
 
 async function fillWithEveryField(wal: BytesWal): Promise<void> {
   await wal.append('{"a":1}', { key: 'é"', headers: { h: '}\\' }, term: 3 })

@@ -2,8 +2,8 @@ import { describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import { isModifying } from '../../src/extensions/testing/simulation/operation.js'
 import { surveyLog } from '../../src/integrity/survey.js'
+import { closedImage, type Files, restore, withFile } from '../helpers/segments/image.js'
 import { walError } from '../helpers/waiting.js'
-import { closedImage, type Files, restore, withFile } from './image.js'
 
 const runSurvey = (fs: SimulatedFileSystem) => surveyLog(fs, '/log')
 const kindsOf = ({ findings }: Awaited<ReturnType<typeof runSurvey>>) => findings.map(({ kind }) => kind)

@@ -5,8 +5,8 @@ import { type BlockFeatures, finishBlock } from '../../src/codec/metadata/block.
 import { inspectWal, verifyWal } from '../../src/extensions/admin/index.js'
 import { directory, openBytes } from '../helpers/open-log.js'
 import { canLinkFiles } from '../helpers/platform.js'
+import { closedImage, type Files, filesIn, restore, withFile } from '../helpers/segments/image.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { closedImage, type Files, filesIn, restore, withFile } from './image.js'
 
 const BLOCK_BYTES = 4096
 const MAGIC_BYTES = 8

@@ -5,9 +5,9 @@ import type { WalOptions } from '../../src/core/types/opening.js'
 import { repairWal, verifyWal } from '../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { followWal } from '../../src/index.js'
+import { collectEntries } from '../helpers/log-fixture.js'
 import { directory, openBytes, openLog, openLogWithDefaults } from '../helpers/open-log.js'
 import { walError } from '../helpers/waiting.js'
-import { collectEntries } from '../system/contract/fixture.js'
 
 const formats = [['binary'], ['ndjson']] as const
 

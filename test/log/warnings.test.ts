@@ -2,9 +2,9 @@ import { describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import { snapshotStore, type WalOptions } from '../../src/index.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
+import { range } from '../helpers/log-fixture.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
 import { turns } from '../helpers/waiting.js'
-import { range } from '../system/contract/fixture.js'
 
 const track = closeAfterEach()
 

@@ -4,8 +4,8 @@ import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { bytes, type Encoding, json, lines, text, type WalError, type WalOptions } from '../../src/index.js'
-import { openInRole, type Role } from '../extensions/shared/roles.js'
 import { CAN_SHARE } from '../helpers/platform.js'
+import { openInRole, type Role } from '../helpers/shared/roles.js'
 
 const roles: Role[] = CAN_SHARE ? ['openWal()', 'a non-owner'] : ['openWal()']
 

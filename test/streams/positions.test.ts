@@ -7,9 +7,9 @@ import type { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { followWal, openWal, text } from '../../src/index.js'
 import { consume } from '../../src/rxjs.js'
 import { deferred } from '../../src/util/waiters.js'
-import { fill, indexes, open, runUntil } from '../consumers/helpers.js'
+import { expectResume, REPLACED } from '../contract/resume-suite.js'
+import { fill, indexes, open, runUntil } from '../helpers/consumers/logs.js'
 import { walError } from '../helpers/waiting.js'
-import { expectResume, REPLACED } from '../system/contract/resume-suite.js'
 
 const KEYED = { key: 'a' }
 

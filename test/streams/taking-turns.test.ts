@@ -4,11 +4,11 @@ import { expect, test } from 'vitest'
 import type { Wal } from '../../src/core/types/log.js'
 import { DiskSwitch } from '../../src/extensions/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
-import { sharedFixture } from '../extensions/shared/helpers.js'
 import { countRetained } from '../helpers/garbage.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { openLog } from '../helpers/open-log.js'
 import { CAN_SHARE } from '../helpers/platform.js'
+import { sharedFixture } from '../helpers/shared/fixture.js'
 import { until } from '../helpers/waiting.js'
 
 const ROWS = 200

@@ -2,9 +2,9 @@
 import type { Writable } from 'node:stream'
 import { onTestFinished } from 'vitest'
 import { json, type Wal } from '../../src/index.js'
-import { sharedFixture } from '../extensions/shared/helpers.js'
 import { openLog } from '../helpers/open-log.js'
 import { IS_WINDOWS } from '../helpers/platform.js'
+import { sharedFixture } from '../helpers/shared/fixture.js'
 
 export interface StreamFixture {
   /** The json() log that the streams write to. For a shared log, this is the owner's. */

@@ -11,11 +11,11 @@ import type { SimulatedOperation } from '../../src/extensions/testing/simulation
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import { deferred } from '../../src/util/waiters.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
+import { fill } from '../helpers/log-fixture.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { openLog } from '../helpers/open-log.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 import { turns, until, walError } from '../helpers/waiting.js'
-import { fill } from './contract/fixture.js'
 
 type Filter = (operation: SimulatedOperation) => boolean
 

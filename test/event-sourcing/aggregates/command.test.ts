@@ -2,7 +2,7 @@
 import { onTestFinished } from 'vitest'
 import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { text } from '../../../src/index.js'
-import { commandSuite } from '../../system/contract/command-suite.js'
+import { commandSuite } from '../../contract/command-suite.js'
 
 commandSuite(async () => {
   const wal = await openMemoryWal({ encoding: text() })

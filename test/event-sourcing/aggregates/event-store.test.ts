@@ -1,4 +1,4 @@
-// The refusal at the open is in test/system/contract/holds-suite.ts.
+// The refusal at the open is in test/contract/holds-suite.ts.
 import { describe, expect, it } from 'vitest'
 import { copyWal, trimWal } from '../../../src/extensions/admin/index.js'
 import { shareWal } from '../../../src/extensions/shared/index.js'

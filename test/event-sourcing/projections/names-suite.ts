@@ -2,8 +2,8 @@
 import { expect, it, onTestFinished } from 'vitest'
 import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { json, type ReadModelOptions, readModel } from '../../../src/index.js'
+import type { Database } from '../../helpers/projections/sqlite-drivers.js'
 import { walError } from '../../helpers/waiting.js'
-import type { Database } from './read-model-suite.js'
 
 const SQL = /run: (.*;) See/
 

@@ -7,10 +7,11 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { json, openWal, readModel } from '../../../src/index.js'
 import { assertBuildIsFresh, fromRoot } from '../../helpers/project.js'
+import type { Database } from '../../helpers/projections/sqlite-drivers.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { fileSuite } from './file-suite.js'
 import { namesSuite } from './names-suite.js'
-import { type Database, readModelSuite, sumsIn } from './read-model-suite.js'
+import { readModelSuite, sumsIn } from './read-model-suite.js'
 import { runSuite } from './run-suite.js'
 
 const DRIVERS = {

@@ -1,6 +1,6 @@
 import { describe } from 'vitest'
 import { HAS_SQLITE } from '../../helpers/platform.js'
-import { connectBuiltIn, connectWasm } from './drivers.js'
+import { connectBuiltIn, connectWasm } from '../../helpers/projections/sqlite-drivers.js'
 import { fileSuite } from './file-suite.js'
 import { namesSuite } from './names-suite.js'
 import { readModelSuite } from './read-model-suite.js'

@@ -3,8 +3,8 @@ import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
+import { ModelView } from '../../helpers/projections/model-view.js'
 import { turns } from '../../helpers/waiting.js'
-import { ModelView } from './model-view.js'
 
 const track = closeAfterEach()
 

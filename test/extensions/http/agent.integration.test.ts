@@ -10,11 +10,11 @@ import { expect, it, onTestFinished, vi } from 'vitest'
 import { type ForwardOptions, forwardToHttp } from '../../../src/extensions/http/index.js'
 import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { text } from '../../../src/index.js'
+import { startSink } from '../../helpers/http-sink.js'
+import { freePort } from '../../helpers/jetstream/server.js'
 import { requireTools } from '../../helpers/machine.js'
 import { execFileSync } from '../../helpers/sync-process.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
-import { freePort } from '../jetstream/server.js'
-import { startSink } from './sink.js'
 
 function scratchDirectory(): string {
   const directory = tempDirectory('agent')

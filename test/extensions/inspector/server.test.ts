@@ -10,8 +10,8 @@ import { type Inspector, inspectorFor } from '../../../src/extensions/inspector/
 import type { KeyPage } from '../../../src/extensions/inspector/keys.js'
 import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { followWal, json, structured, type Wal } from '../../../src/index.js'
+import { scratch, serve } from '../../helpers/inspector.js'
 import { openLog } from '../../helpers/open-log.js'
-import { scratch, serve } from './fixture.js'
 
 const { directory, remove } = scratch()
 let wal: Wal<unknown>

@@ -4,11 +4,11 @@ import type { WalFollower } from '../../../src/core/types/log.js'
 import { copyWal } from '../../../src/extensions/admin/copy.js'
 import { LogStream } from '../../../src/extensions/jetstream/log-stream.js'
 import { Session } from '../../../src/extensions/jetstream/session.js'
+import { Gate, intercept } from '../../helpers/jetstream/connections.js'
+import { eventually, openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { fill } from '../../helpers/log-fixture.js'
 import { rejection, walError } from '../../helpers/waiting.js'
-import { fill } from '../../system/contract/fixture.js'
-import { Gate, intercept } from './connections.js'
-import { eventually, openFollower, openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 

@@ -4,9 +4,9 @@ import { pipeline } from 'node:stream/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { expect, it, vi } from 'vitest'
 import { health } from '../../../src/index.js'
+import { openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { walError } from '../../helpers/waiting.js'
-import { openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 const FOR_FILES = /disk|directory|openWal|backup\.md/

@@ -1,7 +1,7 @@
 import { describe, it } from 'vitest'
-import { BACKLOG, expectToCatchUp, SINKS, SteadySource } from '../../consumers/steady-source.js'
-import { openFollower, openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
+import { BACKLOG, expectToCatchUp, SINKS, SteadySource } from '../../helpers/consumers/steady-source.js'
+import { openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 
 const nats = oneServer()
 

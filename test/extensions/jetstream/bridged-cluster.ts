@@ -3,8 +3,8 @@ import { readFileSync } from 'node:fs'
 import { connect, createServer, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { onTestFinished } from 'vitest'
-import { eventually, startServer } from './helpers.js'
-import { freePort } from './server.js'
+import { eventually, startServer } from '../../helpers/jetstream/logs.js'
+import { freePort } from '../../helpers/jetstream/server.js'
 
 const BRIDGE = 3
 

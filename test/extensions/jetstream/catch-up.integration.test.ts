@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import type { Entry } from '../../../src/core/types/entries.js'
-import { range } from '../../system/contract/fixture.js'
-import { eventually, openFollower, openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
+import { eventually, openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { range } from '../../helpers/log-fixture.js'
 
 const nats = oneServer()
 const [COMMITS, KEYS, ENTRY_BYTES] = [80, 60, 1000]

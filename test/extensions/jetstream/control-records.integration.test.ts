@@ -7,11 +7,11 @@ import { copyWal } from '../../../src/extensions/admin/copy.js'
 import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { snapshotStore } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
+import { eventually, openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { range } from '../../helpers/log-fixture.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
-import { range } from '../../system/contract/fixture.js'
-import { eventually, openFollower, openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 const idOf = (n: number) => `/srv/imports/customer-${n}/orders.ndjson`

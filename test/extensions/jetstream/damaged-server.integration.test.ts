@@ -2,9 +2,9 @@
 import { readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
+import { NatsCluster } from '../../helpers/jetstream/cluster.js'
+import { eventually, openWriter, storedData } from '../../helpers/jetstream/logs.js'
 import { rejection } from '../../helpers/waiting.js'
-import { NatsCluster } from './cluster.js'
-import { eventually, openWriter, storedData } from './helpers.js'
 import { limitRetries } from './limit-retries.js'
 
 const LAST_RECORD = '"isClosed":true'

@@ -3,13 +3,20 @@ import { join } from 'node:path'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { Kvm } from '@nats-io/kv'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { NatsCluster } from '../../helpers/jetstream/cluster.js'
+import { intercept, withoutCheckpointUpdates } from '../../helpers/jetstream/connections.js'
+import {
+  eventually,
+  openFollower,
+  openWriter,
+  startNodes,
+  startServer,
+  storedData,
+} from '../../helpers/jetstream/logs.js'
+import { freePort } from '../../helpers/jetstream/server.js'
+import { range } from '../../helpers/log-fixture.js'
 import { rejection, walError } from '../../helpers/waiting.js'
-import { range } from '../../system/contract/fixture.js'
-import { NatsCluster } from './cluster.js'
-import { intercept, withoutCheckpointUpdates } from './connections.js'
-import { eventually, openFollower, openWriter, startNodes, startServer, storedData } from './helpers.js'
 import { limitRetries } from './limit-retries.js'
-import { freePort } from './server.js'
 
 describe('a hub with a leaf node', () => {
   async function startLinked(useDomains: boolean, maxPayload = '1MB') {

@@ -1,9 +1,16 @@
 import { jetstreamManager } from '@nats-io/jetstream'
 import { type NatsConnection, TimeoutError } from '@nats-io/nats-core'
 import { expect, it } from 'vitest'
-import { connectThroughProxy, intercept } from './connections.js'
-import { eventually, noPeriodicCheck, openWriter, startNodes, storedData, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
+import { connectThroughProxy, intercept } from '../../helpers/jetstream/connections.js'
+import {
+  eventually,
+  noPeriodicCheck,
+  openWriter,
+  startNodes,
+  storedData,
+  uniqueName,
+} from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 
 const nats = oneServer()
 

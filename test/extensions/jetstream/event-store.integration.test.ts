@@ -2,9 +2,9 @@ import { join } from 'node:path'
 import { expect, it } from 'vitest'
 import { restoreToStream } from '../../../src/extensions/jetstream/restore.js'
 import { aggregates, bytes, followWal, openWal, text } from '../../../src/index.js'
+import { openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { rejection } from '../../helpers/waiting.js'
-import { openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 

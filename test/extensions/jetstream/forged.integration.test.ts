@@ -2,9 +2,9 @@ import { Kvm } from '@nats-io/kv'
 import { expect, it } from 'vitest'
 import { emptyState, encodeControl, startEpoch } from '../../../src/extensions/jetstream/control.js'
 import { FrameWriter, KIND_ENTRIES, parseFrame } from '../../../src/extensions/jetstream/frame.js'
+import { logStreamConfig, openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { walError } from '../../helpers/waiting.js'
-import { logStreamConfig, openFollower, openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 

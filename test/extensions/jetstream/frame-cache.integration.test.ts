@@ -1,7 +1,7 @@
 import { expect, it } from 'vitest'
 import { Frame, FrameWriter, KIND_ENTRIES } from '../../../src/extensions/jetstream/frame.js'
 import { FrameCache } from '../../../src/extensions/jetstream/frame-cache.js'
-import { range } from '../../system/contract/fixture.js'
+import { range } from '../../helpers/log-fixture.js'
 
 function frame(index: number, capacity: number): Frame {
   const header = {

@@ -10,7 +10,7 @@ vi.mock('node:crypto', async original => ({
 async function portsOfNewRun(): Promise<number[]> {
   vi.resetModules()
   random.next = 0
-  const { freePort } = await import('./server.js')
+  const { freePort } = await import('../../helpers/jetstream/server.js')
   return Promise.all(Array.from({ length: 5 }, freePort))
 }
 

@@ -8,12 +8,12 @@ import { copyWal } from '../../../src/extensions/admin/copy.js'
 import { followJetStreamWal } from '../../../src/extensions/jetstream/follow.js'
 import { type JetStreamWalOptions, openJetStreamWal } from '../../../src/extensions/jetstream/open.js'
 import { JETSTREAM_UNSUPPORTED } from '../../../src/extensions/jetstream/support.js'
+import { eventually, logStreamConfig, openWriter, startServer, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { collectData, collectIndexes, range } from '../../helpers/log-fixture.js'
 import { openLog } from '../../helpers/open-log.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
-import { collectData, collectIndexes, range } from '../../system/contract/fixture.js'
-import { eventually, logStreamConfig, openWriter, startServer, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 describe('openJetStreamWal()', () => {
   const nats = oneServer()

@@ -1,12 +1,12 @@
-// What all backends share is in test/system/contract/keep-held-suite.ts.
+// What all backends share is in test/contract/keep-held-suite.ts.
 import { jetstream } from '@nats-io/jetstream'
 import { describe, expect, it } from 'vitest'
+import { consumerAt, KEEP_HELD } from '../../contract/keep-held-suite.js'
+import { intercept } from '../../helpers/jetstream/connections.js'
+import { openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { fill } from '../../helpers/log-fixture.js'
 import { rejection } from '../../helpers/waiting.js'
-import { fill } from '../../system/contract/fixture.js'
-import { consumerAt, KEEP_HELD } from '../../system/contract/keep-held-suite.js'
-import { intercept } from './connections.js'
-import { openFollower, openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 describe('truncateBefore() with keepHeld', () => {
   const nats = oneServer()

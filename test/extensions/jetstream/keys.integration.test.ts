@@ -4,11 +4,18 @@ import { describe, expect, it } from 'vitest'
 import type { LogBackend } from '../../../src/core/backend/log.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import type { Wal } from '../../../src/core/types/log.js'
+import { intercept, withoutAnnouncements } from '../../helpers/jetstream/connections.js'
+import {
+  eventually,
+  logStreamConfig,
+  noPeriodicCheck,
+  openFollower,
+  openWriter,
+  uniqueName,
+} from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { collectData, range } from '../../helpers/log-fixture.js'
 import { turns, walError } from '../../helpers/waiting.js'
-import { collectData, range } from '../../system/contract/fixture.js'
-import { intercept, withoutAnnouncements } from './connections.js'
-import { eventually, logStreamConfig, noPeriodicCheck, openFollower, openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 

@@ -1,8 +1,8 @@
 import { ClosedConnectionError, TimeoutError } from '@nats-io/nats-core'
 import { describe, expect, it } from 'vitest'
+import { Gate, intercept } from '../../helpers/jetstream/connections.js'
+import { eventually, openWriter, startNodes, storedData } from '../../helpers/jetstream/logs.js'
 import { walError } from '../../helpers/waiting.js'
-import { Gate, intercept } from './connections.js'
-import { eventually, openWriter, startNodes, storedData } from './helpers.js'
 
 const serverOptions = { maxPayload: '1MB' }
 /** Each entry takes a message. */

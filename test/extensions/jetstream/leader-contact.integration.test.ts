@@ -1,8 +1,8 @@
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { Session } from '../../../src/extensions/jetstream/session.js'
-import { asClusterMember } from './connections.js'
-import { openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
+import { asClusterMember } from '../../helpers/jetstream/connections.js'
+import { openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 
 const nats = oneServer()
 

@@ -6,9 +6,7 @@ import type { NatsConnection } from '@nats-io/nats-core'
 import { describe, expect, it } from 'vitest'
 import type { Wal } from '../../../src/core/types/log.js'
 import { appendLargest, deadLetterAll, expectLetterOf } from '../../helpers/dead-letters.js'
-import { walError } from '../../helpers/waiting.js'
-import { fill, range } from '../../system/contract/fixture.js'
-import { Gate, intercept, STREAM_FULL, withoutAnnouncements } from './connections.js'
+import { Gate, intercept, STREAM_FULL, withoutAnnouncements } from '../../helpers/jetstream/connections.js'
 import {
   eventually,
   logStreamConfig,
@@ -18,8 +16,10 @@ import {
   startServer,
   storedData,
   uniqueName,
-} from './helpers.js'
-import { oneServer } from './one-server.js'
+} from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { fill, range } from '../../helpers/log-fixture.js'
+import { walError } from '../../helpers/waiting.js'
 
 const account = (limits: string) => ({
   config: `accounts { A { jetstream { ${limits} }, users: [{ user: a, password: a }] } }\nno_auth_user: a`,

@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect } from 'vitest'
 import type { Wal } from '../../../src/core/types/log.js'
-import { range } from '../../system/contract/fixture.js'
+import { range } from '../../helpers/log-fixture.js'
 
 const PRODUCERS = 100
 const CONSUMERS = ['a', 'b', 'c']

@@ -5,10 +5,10 @@ import { text } from '../../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../../src/core/types/log.js'
 import type { Cursor } from '../../../src/core/types/reading.js'
 import { openJetStreamWal } from '../../../src/extensions/jetstream/open.js'
+import { logStreamConfig, openWriter } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { range } from '../../helpers/log-fixture.js'
 import { rejection, walError } from '../../helpers/waiting.js'
-import { range } from '../../system/contract/fixture.js'
-import { logStreamConfig, openWriter } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 /** Each message holds three entries. */
 const MESSAGES = 5

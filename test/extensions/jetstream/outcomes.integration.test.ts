@@ -1,10 +1,10 @@
 import type { StreamInfo } from '@nats-io/jetstream'
 import { PermissionViolationError } from '@nats-io/nats-core'
 import { expect, it, vi } from 'vitest'
+import { intercept, jsonResponse, NO_MESSAGE } from '../../helpers/jetstream/connections.js'
+import { noPeriodicCheck, openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { walError } from '../../helpers/waiting.js'
-import { intercept, jsonResponse, NO_MESSAGE } from './connections.js'
-import { noPeriodicCheck, openWriter, storedData, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 

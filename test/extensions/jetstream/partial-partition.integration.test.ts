@@ -2,10 +2,10 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { NatsConnection } from '@nats-io/nats-core'
 import { expect, it } from 'vitest'
 import type { WalError } from '../../../src/core/errors.js'
+import { eventually, openFollower, openWriter } from '../../helpers/jetstream/logs.js'
+import { range } from '../../helpers/log-fixture.js'
 import { IS_SOAK } from '../../helpers/tier.js'
-import { range } from '../../system/contract/fixture.js'
 import { startBridgedCluster } from './bridged-cluster.js'
-import { eventually, openFollower, openWriter } from './helpers.js'
 
 /** The peers elect a leader after 4 to 9 s, and the old one steps down after 10 to 20 s. */
 const PARTITION_MS = 13_000

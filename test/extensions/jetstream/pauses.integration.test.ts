@@ -4,11 +4,11 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { followJetStreamWal } from '../../../src/extensions/jetstream/index.js'
 import { json } from '../../../src/index.js'
+import { NatsCluster } from '../../helpers/jetstream/cluster.js'
+import { eventually } from '../../helpers/jetstream/logs.js'
 import { assertBuildIsFresh } from '../../helpers/project.js'
+import { createLogOn, extractProgram, guideOpening, Program } from '../../helpers/samples/jetstream-programs.js'
 import { IS_SOAK } from '../../helpers/tier.js'
-import { NatsCluster } from './cluster.js'
-import { createLogOn, extractProgram, guideOpening, Program } from './guide-programs.js'
-import { eventually } from './helpers.js'
 
 /** Starts a write every 50 ms, and prints each one that is acknowledged. */
 const workload = (write: string, handle: string, isWriter: string) => `

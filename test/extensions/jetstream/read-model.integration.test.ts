@@ -5,12 +5,12 @@ import { openJetStream } from '../../../src/extensions/jetstream/open.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { health, project, type ReadableWal, type ReadModelOptions, readModel, text } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
+import { Gate, intercept, withoutAnnouncements } from '../../helpers/jetstream/connections.js'
+import { eventually, openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { openLog } from '../../helpers/open-log.js'
 import { until, walError } from '../../helpers/waiting.js'
-import { Gate, intercept, withoutAnnouncements } from './connections.js'
-import { eventually, openFollower, openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 

@@ -1,9 +1,16 @@
 import { expect, it } from 'vitest'
-import { expectSelectiveWakeUps } from '../../streams/sleeping-tails.js'
-import { appendEach, collectData, range } from '../../system/contract/fixture.js'
-import { Gate, intercept, withoutDirectGets } from './connections.js'
-import { eventually, openFollower, openWriter, startServer, storedData, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
+import { Gate, intercept, withoutDirectGets } from '../../helpers/jetstream/connections.js'
+import {
+  eventually,
+  openFollower,
+  openWriter,
+  startServer,
+  storedData,
+  uniqueName,
+} from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { appendEach, collectData, range } from '../../helpers/log-fixture.js'
+import { expectSelectiveWakeUps } from '../../helpers/readers/sleeping-tails.js'
 
 const nats = oneServer()
 

@@ -6,11 +6,11 @@ import { LogStream } from '../../../src/extensions/jetstream/log-stream.js'
 import { Session } from '../../../src/extensions/jetstream/session.js'
 import { StreamStore } from '../../../src/extensions/jetstream/stream-store.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
+import { intercept, jsonResponse } from '../../helpers/jetstream/connections.js'
+import { openFollower, openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { range } from '../../helpers/log-fixture.js'
 import { walError } from '../../helpers/waiting.js'
-import { range } from '../../system/contract/fixture.js'
-import { intercept, jsonResponse } from './connections.js'
-import { openFollower, openWriter, storedData, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 const { logger } = fakeLogger()

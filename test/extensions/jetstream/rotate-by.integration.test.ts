@@ -2,8 +2,8 @@ import { pipeline } from 'node:stream/promises'
 import { expect, it } from 'vitest'
 import type { Wal } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
-import { openWriter, storedData, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
+import { openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 
 const nats = oneServer()
 const rotateBy = (text: string) => text

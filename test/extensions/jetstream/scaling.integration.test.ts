@@ -3,8 +3,8 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import { firstValueFrom } from 'rxjs'
 import { expect, it, vi } from 'vitest'
 import { scanLog } from '../../../src/rxjs.js'
+import { eventually, openWriter, startNodes } from '../../helpers/jetstream/logs.js'
 import { walError } from '../../helpers/waiting.js'
-import { eventually, openWriter, startNodes } from './helpers.js'
 
 const [LOG, CHECKPOINTS, SNAPSHOTS] = ['WAL_log', 'KV_WALC_log', 'KV_WALS_log']
 

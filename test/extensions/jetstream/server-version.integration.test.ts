@@ -1,11 +1,11 @@
 import { readFileSync } from 'node:fs'
 import { expect, it, vi } from 'vitest'
+import { withServerVersion } from '../../helpers/jetstream/connections.js'
+import { openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { fromRoot } from '../../helpers/project.js'
+import { page } from '../../helpers/samples/jetstream-programs.js'
 import { walError } from '../../helpers/waiting.js'
-import { withServerVersion } from './connections.js'
-import { page } from './guide-programs.js'
-import { openFollower, openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 const [, TESTED = ''] = /nats-server\/v2@v(\S+)/.exec(readFileSync(fromRoot('scripts/install-test-tools.sh'), 'utf8'))!

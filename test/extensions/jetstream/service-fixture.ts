@@ -7,9 +7,9 @@ import {
   serveJetStreamWal,
 } from '../../../src/extensions/jetstream/index.js'
 import { json } from '../../../src/index.js'
-import { type TestFunctions, testService } from '../calls/call-suite.js'
-import { eventually } from '../shared/helpers.js'
-import { uniqueName } from './helpers.js'
+import { type TestFunctions, testService } from '../../contract/call-suite.js'
+import { uniqueName } from '../../helpers/jetstream/logs.js'
+import { eventually } from '../../helpers/shared/fixture.js'
 
 const quiet = { debug() {}, info() {}, warn() {}, error() {} }
 

@@ -2,11 +2,11 @@ import { finished } from 'node:stream/promises'
 import { transformSync } from 'rolldown/utils'
 import { describe, expect, it } from 'vitest'
 import type { Wal } from '../../../src/core/types/log.js'
-import { sample } from '../../docs/programs.js'
+import { intercept, STREAM_FULL } from '../../helpers/jetstream/connections.js'
+import { openFollower, openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { sample } from '../../helpers/samples/programs.js'
 import { until, walError } from '../../helpers/waiting.js'
-import { intercept, STREAM_FULL } from './connections.js'
-import { openFollower, openWriter, storedData, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 

@@ -1,10 +1,10 @@
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
 import { snapshotStore } from '../../../src/index.js'
+import { openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { fill } from '../../helpers/log-fixture.js'
 import { walError } from '../../helpers/waiting.js'
-import { fill } from '../../system/contract/fixture.js'
-import { openFollower, openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 

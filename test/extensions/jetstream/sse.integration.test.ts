@@ -1,8 +1,8 @@
 import type { Readable } from 'node:stream'
 import { expect, it } from 'vitest'
+import { openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { walError } from '../../helpers/waiting.js'
-import { openFollower, openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 

@@ -1,10 +1,17 @@
 import { jetstreamManager } from '@nats-io/jetstream'
 import { describe, expect, it } from 'vitest'
+import { intercept, jsonResponse, withoutAnnouncements } from '../../helpers/jetstream/connections.js'
+import {
+  eventually,
+  openFollower,
+  openWriter,
+  snapshotStream,
+  storedData,
+  uniqueName,
+} from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { collectData, fill, range } from '../../helpers/log-fixture.js'
 import { rejection, walError } from '../../helpers/waiting.js'
-import { collectData, fill, range } from '../../system/contract/fixture.js'
-import { intercept, jsonResponse, withoutAnnouncements } from './connections.js'
-import { eventually, openFollower, openWriter, snapshotStream, storedData, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 const pollingOnly = () => withoutAnnouncements(nats.nc)

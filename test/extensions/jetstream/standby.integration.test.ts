@@ -6,12 +6,12 @@ import { type JetStreamWalOptions, openJetStreamWal } from '../../../src/extensi
 import { existingSubjects } from '../../../src/extensions/jetstream/settings.js'
 import { text } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
+import { Gate, intercept } from '../../helpers/jetstream/connections.js'
+import { eventually, openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { range } from '../../helpers/log-fixture.js'
 import { rejection, walError } from '../../helpers/waiting.js'
-import { range } from '../../system/contract/fixture.js'
-import { Gate, intercept } from './connections.js'
-import { eventually, openWriter, storedData, uniqueName } from './helpers.js'
 import { limitRetries } from './limit-retries.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 

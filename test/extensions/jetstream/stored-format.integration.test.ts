@@ -5,8 +5,8 @@ import { firstValueFrom } from 'rxjs'
 import { expect, it } from 'vitest'
 import { text } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
-import { openWriter } from './helpers.js'
-import { oneServer } from './one-server.js'
+import { openWriter } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 
 const nats = oneServer()
 

@@ -7,10 +7,7 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { text } from '../../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../../src/core/types/log.js'
 import { health, openWal } from '../../../src/index.js'
-import { tempDirectory } from '../../helpers/temp-directory.js'
-import { rejection, walError } from '../../helpers/waiting.js'
-import { collectData, range } from '../../system/contract/fixture.js'
-import { Gate, intercept } from './connections.js'
+import { Gate, intercept } from '../../helpers/jetstream/connections.js'
 import {
   eventually,
   logStreamConfig,
@@ -20,8 +17,11 @@ import {
   startNodes,
   storedData,
   uniqueName,
-} from './helpers.js'
-import { oneServer } from './one-server.js'
+} from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { collectData, range } from '../../helpers/log-fixture.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
+import { rejection, walError } from '../../helpers/waiting.js'
 
 const nats = oneServer()
 /** Every entry is a message, and a full window of them is in flight. */

@@ -5,11 +5,11 @@ import type { WalError } from '../../../src/core/errors.js'
 import type { Wal } from '../../../src/core/types/log.js'
 import { mayBeOfEpoch, startEpoch } from '../../../src/extensions/jetstream/control.js'
 import { existingSubjects } from '../../../src/extensions/jetstream/settings.js'
+import { connectThroughProxy, Gate, intercept } from '../../helpers/jetstream/connections.js'
+import { eventually, noPeriodicCheck, openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { range } from '../../helpers/log-fixture.js'
 import { rejection, walError } from '../../helpers/waiting.js'
-import { range } from '../../system/contract/fixture.js'
-import { connectThroughProxy, Gate, intercept } from './connections.js'
-import { eventually, noPeriodicCheck, openWriter, storedData, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 

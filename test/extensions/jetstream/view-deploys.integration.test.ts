@@ -6,12 +6,12 @@ import { expect, it, onTestFinished } from 'vitest'
 import type { WalBase } from '../../../src/core/types/log.js'
 import { deleteView, type ScanLogOptions, scanLog } from '../../../src/rxjs.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
+import { NatsCluster } from '../../helpers/jetstream/cluster.js'
+import { Gate, intercept, withoutAnnouncements } from '../../helpers/jetstream/connections.js'
+import { eventually, noPeriodicCheck, openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { range } from '../../helpers/log-fixture.js'
 import { walError } from '../../helpers/waiting.js'
-import { range } from '../../system/contract/fixture.js'
-import { NatsCluster } from './cluster.js'
-import { Gate, intercept, withoutAnnouncements } from './connections.js'
-import { eventually, noPeriodicCheck, openFollower, openWriter, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 

@@ -4,11 +4,11 @@ import { expect, it, onTestFinished, vi } from 'vitest'
 import type { JetStreamWalOptions } from '../../../src/extensions/jetstream/index.js'
 import { scanLog } from '../../../src/rxjs.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
+import { intercept } from '../../helpers/jetstream/connections.js'
+import { openFollower, openWriter, startServer, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { closeWithExtendedLimits } from '../../helpers/last-save.js'
 import { until } from '../../helpers/waiting.js'
-import { intercept } from './connections.js'
-import { openFollower, openWriter, startServer, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 const UNSAVED = expect.objectContaining({ message: 'view stopped without saving' })

@@ -1,10 +1,10 @@
 import { firstValueFrom } from 'rxjs'
 import { expect, it } from 'vitest'
 import { scanLog } from '../../../src/rxjs.js'
+import { withoutAnnouncements } from '../../helpers/jetstream/connections.js'
+import { openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { rejection } from '../../helpers/waiting.js'
-import { withoutAnnouncements } from './connections.js'
-import { openWriter, storedData, uniqueName } from './helpers.js'
-import { oneServer } from './one-server.js'
 
 const nats = oneServer()
 const COUNTER = { initial: (): number => 0, evolve: (count: number) => count + 1 }

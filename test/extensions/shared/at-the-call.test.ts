@@ -8,7 +8,7 @@ import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { bytes, json, snapshotStore, type Wal } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
-import { dataOf, sharedFixture } from './helpers.js'
+import { dataOf, sharedFixture } from '../../helpers/shared/fixture.js'
 
 async function indexesOf(entries: AsyncIterable<{ index: number }> | Promise<{ index: number }[]>): Promise<number[]> {
   const indexes: number[] = []

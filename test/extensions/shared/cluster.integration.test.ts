@@ -1,9 +1,9 @@
 import { expect, it, onTestFinished } from 'vitest'
+import { Mount } from '../../helpers/kernel/fixtures.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { runNodeInTempDir } from '../../helpers/process.js'
 import { fromRoot } from '../../helpers/project.js'
 import { IS_SOAK } from '../../helpers/tier.js'
-import { Mount } from '../../system/kernel/fixtures.js'
 
 /** With 0, each fault meets one reload and one kill. */
 const seconds = Number(process.env['WALRUS_SHARED_SECONDS'] ?? (IS_SOAK ? 600 : 0))

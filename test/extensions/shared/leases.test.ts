@@ -6,8 +6,8 @@ import type { FileLog } from '../../../src/file-log/file-log.js'
 import type { Wal } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
+import { sharedFixture } from '../../helpers/shared/fixture.js'
 import { rejection, walError } from '../../helpers/waiting.js'
-import { sharedFixture } from './helpers.js'
 
 const producer = { id: 'p' }
 const resume = (wal: Pick<Wal<unknown>, 'append'>) => wal.append('resumed', { producer: { ...producer, sequence: 1 } })

@@ -4,7 +4,7 @@ import { expect, it } from 'vitest'
 import { shareWal } from '../../../src/extensions/shared/index.js'
 import { json } from '../../../src/index.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
-import { dataOf, sharedFixture } from './helpers.js'
+import { dataOf, sharedFixture } from '../../helpers/shared/fixture.js'
 
 it.runIf(CAN_SHARE).each(['joined', 'created'])(
   'survives the removal of a link through which it has %s the log',

@@ -3,9 +3,9 @@ import { pipeline } from 'node:stream/promises'
 import { describe, expect, it } from 'vitest'
 import { type Encoding, json } from '../../../src/index.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
+import { dataOf, sharedFixture } from '../../helpers/shared/fixture.js'
+import { openInRole, ROLES } from '../../helpers/shared/roles.js'
 import { rejection, until } from '../../helpers/waiting.js'
-import { dataOf, sharedFixture } from './helpers.js'
-import { openInRole, ROLES } from './roles.js'
 
 const numbers = (count: number) => Array.from({ length: count }, (_, i) => i + 1)
 

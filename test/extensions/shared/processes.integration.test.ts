@@ -8,9 +8,9 @@ import { health } from '../../../src/index.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { IS_LINUX } from '../../helpers/platform.js'
 import { assertBuildIsFresh, fromRoot } from '../../helpers/project.js'
+import { dataOf, sharedFixture } from '../../helpers/shared/fixture.js'
 import { execFileSync } from '../../helpers/sync-process.js'
 import { walError } from '../../helpers/waiting.js'
-import { dataOf, sharedFixture } from './helpers.js'
 
 const eventually = <T>(check: () => T | Promise<T>) => vi.waitFor(check, { timeout: 100_000, interval: 20 })
 

@@ -15,8 +15,8 @@ import { shareWal } from '../../../src/extensions/shared/index.js'
 import { health, json, openWal } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
+import { dataOf, eventually, sharedFixture } from '../../helpers/shared/fixture.js'
 import { walError } from '../../helpers/waiting.js'
-import { dataOf, eventually, sharedFixture } from './helpers.js'
 
 const copy = (from: string, to: string) =>
   cpSync(from, to, { recursive: true, filter: path => !path.endsWith('socket') })

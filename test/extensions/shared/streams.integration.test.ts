@@ -2,11 +2,11 @@ import { beforeEach, describe } from 'vitest'
 import type { Log } from '../../../src/core/backend/log.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import type { StreamInputOptions, Wal } from '../../../src/index.js'
+import { streamInputSuite } from '../../contract/stream-input-suite.js'
+import { writableSuite } from '../../contract/writable-suite.js'
+import type { ControlledLogOptions } from '../../helpers/controlled-log.js'
 import { IS_WINDOWS } from '../../helpers/platform.js'
-import type { ControlledLogOptions } from '../../system/contract/controlled-log.js'
-import { streamInputSuite } from '../../system/contract/stream-input-suite.js'
-import { writableSuite } from '../../system/contract/writable-suite.js'
-import { openInRole, ROLES } from './roles.js'
+import { openInRole, ROLES } from '../../helpers/shared/roles.js'
 
 const INAPPLICABLE = [
   // These expect write() to reach the log synchronously. Here it queues the chunk for the owner.

@@ -11,9 +11,9 @@ import type { Wal } from '../../../src/index.js'
 import { systemClock } from '../../../src/util/clock.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
+import { expectSelectiveWakeUps } from '../../helpers/readers/sleeping-tails.js'
+import { sharedFixture } from '../../helpers/shared/fixture.js'
 import { until } from '../../helpers/waiting.js'
-import { expectSelectiveWakeUps } from '../../streams/sleeping-tails.js'
-import { sharedFixture } from './helpers.js'
 
 describe.runIf(CAN_SHARE)('a tail with keyPrefix on a shared log', () => {
   it.each(['the owner', 'another member'])('is not woken for other keys in %s', async where => {

@@ -3,9 +3,9 @@ import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { json } from '../../../src/index.js'
 import { systemClock } from '../../../src/util/clock.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
+import { sharedFixture } from '../../helpers/shared/fixture.js'
+import { openInRole } from '../../helpers/shared/roles.js'
 import { turns, until } from '../../helpers/waiting.js'
-import { sharedFixture } from './helpers.js'
-import { openInRole } from './roles.js'
 
 describe.runIf(CAN_SHARE)('the streams of one process', () => {
   it('share a window, in which each has a request that ends with the owner', async () => {

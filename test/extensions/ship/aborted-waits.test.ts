@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import { abortWait, countRetained } from '../../helpers/garbage.js'
-import { fill, shippedLog, unreachable } from './fixture.js'
+import { fill, shippedLog, unreachable } from '../../helpers/ship/fixture.js'
 
 it('an aborted wait keeps nothing during an outage of the archive', async () => {
   const { fixture, wal, shipper } = await shippedLog()

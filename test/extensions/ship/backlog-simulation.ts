@@ -10,8 +10,8 @@ import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.j
 import { followWal, text, type Wal, type WalFollower } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { openLog } from '../../helpers/open-log.js'
-import { ArchiveFixture, DAY_MS, readAll, unreachable } from './fixture.js'
-import { MemoryStore } from './memory-store.js'
+import { ArchiveFixture, DAY_MS, readAll, unreachable } from '../../helpers/ship/fixture.js'
+import { MemoryStore } from '../../helpers/ship/memory-store.js'
 import { generator } from './simulation.js'
 
 const LOG = { reserveBytes: 0, segmentMaxBytes: 100_000 }

@@ -3,8 +3,8 @@ import { restoreWal, verifyArchive } from '../../../src/extensions/ship/index.js
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { Wal } from '../../../src/index.js'
 import { openLog } from '../../helpers/open-log.js'
-import { readAll } from './fixture.js'
-import type { MemoryStore } from './memory-store.js'
+import { readAll } from '../../helpers/ship/fixture.js'
+import type { MemoryStore } from '../../helpers/ship/memory-store.js'
 
 export interface ModelEntry {
   /** Unique. */

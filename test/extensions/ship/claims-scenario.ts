@@ -9,9 +9,9 @@ import { pauseOrAbort } from '../../../src/util/clock.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { type LogOptions, openLog } from '../../helpers/open-log.js'
+import { unreachable } from '../../helpers/ship/fixture.js'
+import { MemoryStore } from '../../helpers/ship/memory-store.js'
 import { type Acknowledged, type Claim, checkClaim, type ModelEntry } from './claims-oracle.js'
-import { unreachable } from './fixture.js'
-import { MemoryStore } from './memory-store.js'
 
 const LIVES = 4
 const CALLERS = 3

@@ -6,10 +6,10 @@ import { followWal, text } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { fakeLogger, freshDefaultLogger } from '../../helpers/fake-logger.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
+import { sharedFixture } from '../../helpers/shared/fixture.js'
+import { ArchiveFixture, fill, shippedLog, unreachable } from '../../helpers/ship/fixture.js'
+import { MemoryStore } from '../../helpers/ship/memory-store.js'
 import { until, walError } from '../../helpers/waiting.js'
-import { sharedFixture } from '../shared/helpers.js'
-import { ArchiveFixture, fill, shippedLog, unreachable } from './fixture.js'
-import { MemoryStore } from './memory-store.js'
 import { logWithView } from './view-fixture.js'
 
 /** Fills the disk, and returns an append that waits for space. */

@@ -3,8 +3,8 @@ import { expect, it } from 'vitest'
 import { pruneArchive, StoreError, verifyArchive } from '../../../src/extensions/ship/index.js'
 import { health } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
-import { expectSameLog, fill, shipEach, shippedLog } from './fixture.js'
-import type { MemoryStore } from './memory-store.js'
+import { expectSameLog, fill, shipEach, shippedLog } from '../../helpers/ship/fixture.js'
+import type { MemoryStore } from '../../helpers/ship/memory-store.js'
 import { logWithView } from './view-fixture.js'
 
 function freeze(store: MemoryStore, names: string[]): MemoryStore {

@@ -9,8 +9,8 @@ import { directoryStore, shipWal } from '../../../src/extensions/ship/index.js'
 import { nodeFileSystem } from '../../../src/file-system/node.js'
 import { openWal, text, type WalOptions } from '../../../src/index.js'
 import { readManifest, readWatermark } from '../../../src/segments/catalog/load.js'
-import { fileContents, useWorkingDirectory, walrus } from '../../cli/in-process.js'
 import { BLOCK, badInode, badSector, failReads } from '../../helpers/bad-sector.js'
+import { fileContents, useWorkingDirectory, walrus } from '../../helpers/cli/in-process.js'
 
 useWorkingDirectory()
 beforeEach(() => mkdirSync('archive'))

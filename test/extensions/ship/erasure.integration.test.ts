@@ -9,9 +9,9 @@ import { decodeHeader, ObjectCodec } from '../../../src/extensions/ship/archive/
 import { type ArchiveStore, restoreWal, s3, verifyArchive } from '../../../src/extensions/ship/index.js'
 import { followWal, text, type WalFollower } from '../../../src/index.js'
 import { fromRoot } from '../../helpers/project.js'
+import { bucket, credentials, S3Server } from '../../helpers/ship/s3-server.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { type Command, ERASED_KEY, HOUR_MS, retention, SECRET, type Setup } from './erasure/protocol.js'
-import { bucket, credentials, S3Server } from './s3-server.js'
 
 const PROGRAM = fromRoot('build', 'bundled', 'erasure-child.mjs')
 const STEP_MS = HOUR_MS / 4

@@ -3,7 +3,7 @@ import { internalsOf } from '../../../src/core/internals.js'
 import type { FileLog } from '../../../src/file-log/file-log.js'
 import type { Wal } from '../../../src/index.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
-import { readAll, shippedLog } from './fixture.js'
+import { readAll, shippedLog } from '../../helpers/ship/fixture.js'
 
 /** Runs `change` before each file access of an upload in turn. Returns the distinct contents of the restored logs. */
 async function restoredStates(rotations: number, change: (wal: Wal<string>) => Promise<unknown>): Promise<Set<string>> {

@@ -1,6 +1,6 @@
 // Some stores, such as the directory buckets of S3, list in no particular order.
 import { expect, it, vi } from 'vitest'
-import { expectSameLog, shipEach, shippedLog } from './fixture.js'
+import { expectSameLog, shipEach, shippedLog } from '../../helpers/ship/fixture.js'
 
 it('restores everything from an unsorted listing that misses both a compacted object and its sources', async () => {
   const { fixture, wal, store, shipper } = await shippedLog()

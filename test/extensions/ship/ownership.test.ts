@@ -3,8 +3,8 @@ import { describe, expect, it } from 'vitest'
 import { pruneArchive, verifyArchive } from '../../../src/extensions/ship/index.js'
 import { health } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
-import { ArchiveFixture, expectSameLog, fill, readAll, shipEach, shippedLog } from './fixture.js'
-import type { MemoryStore } from './memory-store.js'
+import { ArchiveFixture, expectSameLog, fill, readAll, shipEach, shippedLog } from '../../helpers/ship/fixture.js'
+import type { MemoryStore } from '../../helpers/ship/memory-store.js'
 
 const FENCED = { code: 'WAL_FENCED' }
 

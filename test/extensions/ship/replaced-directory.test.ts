@@ -5,8 +5,8 @@ import { LocalLog } from '../../../src/extensions/ship/shipping/local-log.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { Wal } from '../../../src/index.js'
 import { emptyEnd } from '../../../src/segments/model/segment.js'
+import { fill, readAll, shipEach, shippedLog } from '../../helpers/ship/fixture.js'
 import { walError } from '../../helpers/waiting.js'
-import { fill, readAll, shipEach, shippedLog } from './fixture.js'
 
 /**
  * Ships three entries, takes a disk snapshot, and ships three more. `replace()` puts the snapshot's files at the log's

@@ -1,10 +1,10 @@
 import { once } from 'node:events'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { pruneArchive, type S3Options, s3, shipWal, verifyArchive } from '../../../src/extensions/ship/index.js'
+import { ArchiveFixture, expectSameLog, fill, shipEach } from '../../helpers/ship/fixture.js'
+import { bucket, credentials, S3Server } from '../../helpers/ship/s3-server.js'
 import { IS_SOAK } from '../../helpers/tier.js'
 import { type Fault, FaultProxy } from './fault-proxy.js'
-import { ArchiveFixture, expectSameLog, fill, shipEach } from './fixture.js'
-import { bucket, credentials, S3Server } from './s3-server.js'
 
 const SERVERS = IS_SOAK ? (['minio', 'versitygw'] as const) : (['minio'] as const)
 

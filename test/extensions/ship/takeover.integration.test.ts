@@ -1,7 +1,15 @@
 import { describe, expect, it, vi } from 'vitest'
 import { verifyArchive } from '../../../src/extensions/ship/index.js'
 import type { Wal } from '../../../src/index.js'
-import { type ArchiveFixture, DAY_MS, expectSameLog, fill, shipEach, shippedLog, unreachable } from './fixture.js'
+import {
+  type ArchiveFixture,
+  DAY_MS,
+  expectSameLog,
+  fill,
+  shipEach,
+  shippedLog,
+  unreachable,
+} from '../../helpers/ship/fixture.js'
 
 const lacks = (firstIndex: number, lastIndex: number) => ({
   code: 'WAL_FENCED',

@@ -4,7 +4,7 @@ import { type RestoreOptions, type ShipOptions, verifyArchive } from '../../../s
 import { SnapshotUploader } from '../../../src/extensions/ship/shipping/snapshot-uploader.js'
 import { snapshotStore, type Wal } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
-import { fill, shippedLog } from './fixture.js'
+import { fill, shippedLog } from '../../helpers/ship/fixture.js'
 
 export const HOLD = 'walrus.view.daily'
 export const REFRESH = { retention: { refreshMs: 1000 } }

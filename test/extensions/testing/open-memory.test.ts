@@ -3,8 +3,8 @@ import { expect, it, onTestFinished, vi } from 'vitest'
 import { verifyWal } from '../../../src/extensions/admin/index.js'
 import { MemoryStorage, openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { json, text } from '../../../src/index.js'
+import { collectData } from '../../helpers/log-fixture.js'
 import { turns, walError } from '../../helpers/waiting.js'
-import { collectData } from '../../system/contract/fixture.js'
 
 it('keeps entries and checkpoints when reopened on the same storage', async () => {
   const options = { encoding: text(), storage: new MemoryStorage() }

@@ -1,5 +1,5 @@
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
-import { fileSystemConformance } from '../../file-system/conformance.js'
+import { fileSystemConformance } from '../../contract/file-system-suite.js'
 
 fileSystemConformance('SimulatedFileSystem', { direct: true }, async () => {
   const fs = new SimulatedFileSystem()

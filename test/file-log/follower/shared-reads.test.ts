@@ -4,12 +4,12 @@ import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { follow } from '../../../src/file-log/follow.js'
 import { bytes, type Encoding, type Entry, followWal, json, text } from '../../../src/index.js'
 import { systemClock } from '../../../src/util/clock.js'
-import { sharedFixture } from '../../extensions/shared/helpers.js'
+import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
 import { closeAfterEach, directory, openLog } from '../../helpers/open-log.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
+import { sharedFixture } from '../../helpers/shared/fixture.js'
 import { turns, until } from '../../helpers/waiting.js'
 import { WatchedReads } from '../../helpers/watched-reads.js'
-import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
 
 const SEGMENT_READS = /^read(Sync)? segment/
 const track = closeAfterEach()

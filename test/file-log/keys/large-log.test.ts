@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
 import { openLog } from '../../helpers/open-log.js'
-import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
 
 describe('opening a keyed log with many segments', () => {
   async function manySegments(count: number): Promise<SimulatedFileSystem> {

@@ -1,8 +1,8 @@
 import { expect, test, vi } from 'vitest'
 import { StoredKeyTable } from '../../../src/codec/metadata/key-table.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
 import { openLog } from '../../helpers/open-log.js'
-import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
 
 test('keys() decodes only the keys with its prefix, and reads many buckets at once', async () => {
   const fileSystem = new SimulatedFileSystem()

@@ -3,9 +3,9 @@ import { internalsOf } from '../../../src/core/internals.js'
 import type { Wal } from '../../../src/core/types/log.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { json } from '../../../src/index.js'
+import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
+import { range } from '../../helpers/log-fixture.js'
 import { openLog } from '../../helpers/open-log.js'
-import { range } from '../../system/contract/fixture.js'
-import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
 
 const keyIndexOf = (wal: Wal<string>) => internalsOf(wal)!.log.keyIndex
 

@@ -1,7 +1,7 @@
 import { expect, it, vi } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { range } from '../../helpers/log-fixture.js'
 import { openLog } from '../../helpers/open-log.js'
-import { range } from '../../system/contract/fixture.js'
 import { FORMATS } from './fixture.js'
 
 it.each(FORMATS)('deleteProducer() does not evict history under maxSegments (%s)', async format => {

@@ -1,9 +1,9 @@
 import { describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import type { Wal, WalOptions } from '../../../src/index.js'
+import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
 import { openLog } from '../../helpers/open-log.js'
 import { turns } from '../../helpers/waiting.js'
-import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
 
 const MIB = 1 << 20
 const data = 'x'.repeat(MIB / 16)

@@ -7,13 +7,13 @@ import { EntryCache } from '../../../src/file-log/reading/entry-cache.js'
 import { OffsetTables } from '../../../src/file-log/reading/offset-tables.js'
 import { followWal, json, text } from '../../../src/index.js'
 import { nextTurn } from '../../../src/util/timers.js'
+import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, directory, type LogOptions, openBytes, openLog } from '../../helpers/open-log.js'
 import { flipBit, segmentsIn } from '../../helpers/small-log.js'
 import { useTuning } from '../../helpers/use-tuning.js'
 import { until } from '../../helpers/waiting.js'
 import { WatchedReads } from '../../helpers/watched-reads.js'
-import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
 
 useTuning({ cachePageBytes: 1024 })
 const track = closeAfterEach()

@@ -4,10 +4,10 @@ import type { WalOptions } from '../../../src/core/types/opening.js'
 import { DiskSwitch } from '../../../src/extensions/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { FileLog } from '../../../src/file-log/file-log.js'
+import { range } from '../../helpers/log-fixture.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { openLog } from '../../helpers/open-log.js'
 import { turns, until, walError } from '../../helpers/waiting.js'
-import { range } from '../../system/contract/fixture.js'
 
 async function setUp(options: WalOptions = {}) {
   const fs = new SimulatedFileSystem()

@@ -5,7 +5,7 @@ import { Random } from '../../../src/extensions/testing/simulation/random.js'
 import { openLog } from '../../helpers/open-log.js'
 import { turns } from '../../helpers/waiting.js'
 
-// Truncation behavior that all backends share is tested in test/system/contract.
+// Truncation behavior that all backends share is tested in test/contract.
 
 it('truncateBefore() fsyncs first, so firstIndex never passes the last durable entry', async () => {
   const fs = new SimulatedFileSystem()

@@ -8,7 +8,7 @@ import { readFully, readFullySync } from '../../../src/file-system/transfer.js'
 import { CompressedFile } from '../../../src/segments/reading/compressed-file.js'
 import { openSegment, openSegmentSync } from '../../../src/segments/reading/open-segment.js'
 import { compressed } from '../../helpers/compressed.js'
-import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
+import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
 
 const BLOCK = 16 << 10
 const PATH = '/segment.wal'

@@ -2,7 +2,7 @@ import { expect, it } from 'vitest'
 import { createFormat } from '../../../src/codec/create-format.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { readEpochs } from '../../../src/segments/reading/epoch-records.js'
-import { formats, headerFor } from '../../codec/segment-bytes.js'
+import { formats, headerFor } from '../../helpers/segments/segment-bytes.js'
 
 it.each(formats)('follows epoch records backward and rejects a forward link in format %s', name => {
   const fs = new SimulatedFileSystem()

@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { directory, openBytes } from '../../helpers/open-log.js'
+import { rechecksumBlock } from '../../helpers/segments/rechecksum.js'
 import { readAll, segmentsIn, threeSegments } from '../../helpers/small-log.js'
-import { rechecksumBlock } from '../../system/crash/structure/rechecksum.js'
 
 const LARGEST = Number.MAX_SAFE_INTEGER - 1
 const BLOCK_BYTES = 4096

@@ -2,10 +2,10 @@ import { describe, expect, it } from 'vitest'
 import type { Wal } from '../../../src/core/types/log.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { nextTurn } from '../../../src/util/timers.js'
+import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, openLog } from '../../helpers/open-log.js'
 import { useTuning } from '../../helpers/use-tuning.js'
-import { CountingFileSystem } from '../../system/guard/counting-file-system.js'
 
 useTuning({ recoveryStartBytes: 2048, preallocation: { afterBytes: Infinity, maxBytes: 0 } })
 const track = closeAfterEach(() => undefined)

@@ -3,8 +3,8 @@ import type { Encoding } from '../../../src/core/types/entries.js'
 import type { WalFollower } from '../../../src/core/types/log.js'
 import { follow } from '../../../src/file-log/follow.js'
 import { ImmediateClock } from '../../helpers/immediate-clock.js'
+import { Violation } from '../../helpers/model/violation.js'
 import { DIRECTORY, type Harness } from './harness.js'
-import { Violation } from './violation.js'
 
 /** Checks that a follower sees exactly the recovered entries. openWal() publishes all of them as durable. */
 export async function checkFollower({ fs, oracle }: Harness): Promise<void> {

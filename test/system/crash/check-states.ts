@@ -5,8 +5,8 @@ import { aggregates } from '../../../src/event-sourcing/aggregates/aggregates.js
 import type { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { FileWriter } from '../../../src/file-log/writing/file-writer.js'
 import { STATES_NAME } from '../../../src/segments/model/name.js'
-import { KEYS } from './read-state.js'
-import { Violation } from './violation.js'
+import { KEYS } from '../../helpers/model/read-state.js'
+import { Violation } from '../../helpers/model/violation.js'
 
 /** The state names every entry that it was built from, in a form that can be found in a file. */
 const history = {

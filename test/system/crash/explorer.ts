@@ -1,12 +1,12 @@
 import type { WalOptions } from '../../../src/core/types/opening.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { Random } from '../../../src/extensions/testing/simulation/random.js'
+import { Oracle } from '../../helpers/model/oracle.js'
+import { Violation } from '../../helpers/model/violation.js'
 import { checkFollower } from './check-follower.js'
 import { seedRandomBytes } from './determinism.js'
 import { asViolation, DIRECTORY, Harness } from './harness.js'
-import { Oracle } from './oracle.js'
 import { type Crash, type CrashPoint, formatPath } from './path.js'
-import { Violation } from './violation.js'
 import { POLICIES, type PolicyName, type Workload } from './workload.js'
 
 export interface Scenario {

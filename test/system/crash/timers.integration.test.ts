@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import type { WalOptions } from '../../../src/core/types/opening.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
+import { Oracle } from '../../helpers/model/oracle.js'
 import { Harness, type HarnessOptions } from './harness.js'
-import { Oracle } from './oracle.js'
 
 /*
  * The workloads advance the clock only between calls. This sweep fires each background timer during each file operation

@@ -1,5 +1,5 @@
 /* Generates JSON on both sides of every limit of the WebAssembly check, and JSON with one flaw. */
-import type { Random } from '../simulation/random.js'
+import type { Random } from '../../helpers/random.js'
 
 export const times = <T>(length: number, create: (i: number) => T): T[] => Array.from({ length }, (_, i) => create(i))
 

@@ -1,5 +1,5 @@
 import { readFileSync, writeSync } from 'node:fs'
-import { type Change, type LogState, Oracle } from '../crash/oracle.js'
+import { type Change, type LogState, Oracle } from '../../helpers/model/oracle.js'
 import { buildPayload, payloadName } from './data.js'
 
 /** A line in the file where a process that may be killed records its changes and their outcomes. */

@@ -12,9 +12,9 @@ import {
   type ModelEntry,
   nextIndexAfter,
   Oracle,
-} from '../crash/oracle.js'
-import { KEYS, readState, toModelEntry } from '../crash/read-state.js'
-import type { History } from '../readers/reading.js'
+} from '../../helpers/model/oracle.js'
+import { KEYS, readState, toModelEntry } from '../../helpers/model/read-state.js'
+import type { History } from '../../helpers/readers/reading.js'
 import { payloadName } from './data.js'
 
 /** An appended entry and when it stopped being readable, in ticks of {@link Model.now}. */

@@ -2,9 +2,9 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
 import { bytes } from '../../../src/index.js'
+import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
 import { openLog } from '../../helpers/open-log.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
-import { CountingFileSystem } from './counting-file-system.js'
 
 it('reverse replay reads less than 1.6 times the size of the log', async () => {
   const root = tempDirectory('reverse')

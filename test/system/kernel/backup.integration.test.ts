@@ -3,11 +3,11 @@ import { readdirSync, rmSync, statfsSync, statSync, writeFileSync } from 'node:f
 import { join } from 'node:path'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { backupWal, repairWal, trimWal, verifyWal } from '../../../src/extensions/admin/index.js'
+import { Mount } from '../../helpers/kernel/fixtures.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { openBytes } from '../../helpers/open-log.js'
 import { execFileSync } from '../../helpers/sync-process.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
-import { Mount } from './fixtures.js'
 
 beforeAll(() => requireRoot('mount', 'mkfs.xfs'))
 

@@ -4,9 +4,9 @@ import { expect, it, onTestFinished } from 'vitest'
 import { repairWal } from '../../../src/extensions/admin/index.js'
 import { directoryStore, restoreWal, shipWal } from '../../../src/extensions/ship/index.js'
 import { openWal, text } from '../../../src/index.js'
-import { walrus } from '../../cli/in-process.js'
+import { walrus } from '../../helpers/cli/in-process.js'
+import { Mount } from '../../helpers/kernel/fixtures.js'
 import { requireRoot } from '../../helpers/machine.js'
-import { Mount } from './fixtures.js'
 
 it('loses only the entries of a bad block on Btrfs, and none through the archive', async () => {
   requireRoot('mkfs.btrfs', 'mount')

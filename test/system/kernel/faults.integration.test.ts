@@ -1,8 +1,8 @@
 import { rmSync, unlinkSync, writeFileSync } from 'node:fs'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
+import { check, Mount, Writer } from '../../helpers/kernel/fixtures.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
-import { check, Mount, Writer } from './fixtures.js'
 
 requireRoot('mount', 'prlimit', 'strace')
 

@@ -3,12 +3,12 @@ import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { trimWal } from '../../../src/extensions/admin/trim.js'
 import { verifyWal } from '../../../src/integrity/verify.js'
+import { Mount } from '../../helpers/kernel/fixtures.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 import { fromRoot } from '../../helpers/project.js'
 import { execFileSync, spawnSync } from '../../helpers/sync-process.js'
 import { until, walError } from '../../helpers/waiting.js'
-import { Mount } from './fixtures.js'
 
 requireRoot('fallocate', 'mkfs.btrfs', 'mkfs.ext4', 'mkfs.xfs', 'mount')
 

@@ -1,10 +1,10 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeAll, describe, expect, it } from 'vitest'
+import { check, Writer } from '../../helpers/kernel/fixtures.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { assertBuildIsFresh } from '../../helpers/project.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
-import { check, Writer } from './fixtures.js'
 
 requireRoot('strace')
 

@@ -1,8 +1,8 @@
 import { rmSync } from 'node:fs'
 import { beforeAll, describe, it } from 'vitest'
+import { check, Writer } from '../../helpers/kernel/fixtures.js'
 import { assertBuildIsFresh } from '../../helpers/project.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
-import { check, Writer } from './fixtures.js'
 
 // libuv can use io_uring for file I/O, which bypasses the system calls that the other tests trace.
 describe.runIf(process.platform === 'linux')('with UV_USE_IO_URING=1', () => {

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
+import { check, Mount, pause, Writer } from '../../helpers/kernel/fixtures.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { IS_SOAK } from '../../helpers/tier.js'
-import { check, Mount, pause, Writer } from './fixtures.js'
 
 requireRoot('mkfs.ext4', 'mkfs.xfs', 'mount', 'xfs_io')
 

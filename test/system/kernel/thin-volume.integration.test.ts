@@ -3,10 +3,10 @@ import { DatabaseSync } from 'node:sqlite'
 import { pipeline } from 'node:stream/promises'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { health, json, openWal, readModel, type Wal, type WalOptions } from '../../../src/index.js'
+import { Mount, pause } from '../../helpers/kernel/fixtures.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { IS_SOAK } from '../../helpers/tier.js'
-import { Mount, pause } from './fixtures.js'
 
 const ROUNDS = Array.from({ length: 100 }, (_, round) => round)
 const PATIENCE = { timeout: 60_000 }

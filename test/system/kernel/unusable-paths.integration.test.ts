@@ -3,11 +3,11 @@ import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { directoryStore, restoreWal, shipWal } from '../../../src/extensions/ship/index.js'
 import { nodeFileSystem as fs } from '../../../src/file-system/node.js'
+import { Mount, Writer } from '../../helpers/kernel/fixtures.js'
 import { requireRoot } from '../../helpers/machine.js'
 import { openBytes } from '../../helpers/open-log.js'
 import { execFileSync } from '../../helpers/sync-process.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
-import { Mount, Writer } from './fixtures.js'
 
 requireRoot('mount')
 

@@ -1,8 +1,8 @@
 import { cpSync, existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
-import { workingDirectory } from '../../examples/harness.js'
 import { assertBuildIsFresh, fromRoot } from '../../helpers/project.js'
+import { workingDirectory } from '../../helpers/samples/run-examples.js'
 import { spawnSync } from '../../helpers/sync-process.js'
 
 const manifest = JSON.parse(readFileSync(fromRoot('package.json'), 'utf8'))

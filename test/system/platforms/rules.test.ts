@@ -7,12 +7,12 @@ import { restoreWal, verifyArchive } from '../../../src/extensions/ship/index.js
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { toSimulatedPath } from '../../../src/extensions/testing/simulation/path.js'
 import { followWal, openWal } from '../../../src/index.js'
-import { MemoryStore } from '../../extensions/ship/memory-store.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { openLog } from '../../helpers/open-log.js'
 import { IS_LINUX } from '../../helpers/platform.js'
 import { runNodeInTempDir } from '../../helpers/process.js'
 import { assertBuildIsFresh } from '../../helpers/project.js'
+import { MemoryStore } from '../../helpers/ship/memory-store.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
 

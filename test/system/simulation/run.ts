@@ -1,4 +1,4 @@
-import type { Random } from './random.js'
+import type { Random } from '../../helpers/random.js'
 import { clock, runTimers, SECOND } from './time.js'
 
 /** Plain JSON that determines a run completely, so that it can be shrunk, stored and read. */

@@ -5,7 +5,7 @@ import { performance } from 'node:perf_hooks'
 import timers from 'node:timers'
 import promises from 'node:timers/promises'
 import zlib from 'node:zlib'
-import { Random } from './random.js'
+import { Random } from '../../helpers/random.js'
 
 export const SECOND = 1000
 export const MINUTE = 60 * SECOND

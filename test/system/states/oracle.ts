@@ -1,7 +1,7 @@
 // When a call claims something, the disk is copied at that instant, as power loss or SIGKILL would leave it. The copy is
 // recovered at the end of the cell, and must bear out every claim that had been made by then.
 import type { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { type Disk, segmentSync } from './disk.js'
+import { type Disk, segmentSync } from '../../helpers/disks/disk.js'
 import { type Recovered, recover } from './recover.js'
 
 /** What is durable survives power loss, and what is committed survives SIGKILL. */

@@ -1,5 +1,5 @@
 // What happens while the call is in progress. The state ends afterward, if it can.
-import { anySync, directorySync, type Filter, otherSync, segmentSync, segmentWrite } from './disk.js'
+import { anySync, directorySync, type Filter, otherSync, segmentSync, segmentWrite } from '../../helpers/disks/disk.js'
 import type { Scene } from './scene.js'
 import type { State } from './states.js'
 

@@ -1,6 +1,7 @@
 // The sync policies, and the states in which a call can find the log.
+
+import { directorySync, type Filter, manifestSync, segmentSync, segmentWrite } from '../../helpers/disks/disk.js'
 import type { LogOptions } from '../../helpers/open-log.js'
-import { directorySync, type Filter, manifestSync, segmentSync, segmentWrite } from './disk.js'
 import { check } from './oracle.js'
 import type { Scene } from './scene.js'
 

@@ -1,5 +1,5 @@
+import { range } from '../../helpers/log-fixture.js'
 import { IS_SOAK } from '../../helpers/tier.js'
-import { range } from '../contract/fixture.js'
 
 /** `quick` is a small sample, which `npm run test:changed` runs too. */
 export type Tier = 'quick' | 'long'

@@ -1,7 +1,7 @@
 /* The inputs of a write stream, and the outcome that the reference promises for each. Nothing here depends on timing. */
 import { isUtf8 } from 'node:buffer'
 import { bytes, type Encoding, json, text } from '../../../src/index.js'
-import { range } from '../contract/fixture.js'
+import { range } from '../../helpers/log-fixture.js'
 import { namesOf, product } from './cells.js'
 
 const RECORDS = 8

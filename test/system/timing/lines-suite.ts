@@ -3,7 +3,7 @@ import { finished, pipeline } from 'node:stream/promises'
 import { describe, expect, it } from 'vitest'
 import { lines } from '../../../src/index.js'
 import { nextTurn } from '../../../src/util/timers.js'
-import { range } from '../contract/fixture.js'
+import { range } from '../../helpers/log-fixture.js'
 import { checkEach, namesOf, product, sample, type Tier } from './cells.js'
 import { errorOf, settles } from './stage.js'
 

@@ -1,11 +1,11 @@
 // Each reader and view meets commits that two writers share, holes, and chunks that end inside a commit.
 import { describe, expect, it } from 'vitest'
 import { aggregates, json, project, readModel, type Wal } from '../../../src/index.js'
-import { connectBuiltIn, connectWasm } from '../../event-sourcing/projections/drivers.js'
+import { range } from '../../helpers/log-fixture.js'
 import { openLog } from '../../helpers/open-log.js'
 import { HAS_SQLITE } from '../../helpers/platform.js'
-import { range } from '../contract/fixture.js'
-import { type Delivered, WAY_NAMES, WAYS, type WayName } from '../readers/ways.js'
+import { connectBuiltIn, connectWasm } from '../../helpers/projections/sqlite-drivers.js'
+import { type Delivered, WAY_NAMES, WAYS, type WayName } from '../../helpers/readers/ways.js'
 import { checkEach, namesOf, product, sample, type Tier } from './cells.js'
 import { createStage, errorOf, type Stage, settles } from './stage.js'
 

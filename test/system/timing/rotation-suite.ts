@@ -1,8 +1,8 @@
 import { Subject } from 'rxjs'
 import { describe, expect, it } from 'vitest'
 import type { Wal } from '../../../src/index.js'
+import { range } from '../../helpers/log-fixture.js'
 import { openLog } from '../../helpers/open-log.js'
-import { range } from '../contract/fixture.js'
 import { checkEach, namesOf, product, sample, type Tier } from './cells.js'
 import { createStage, settles } from './stage.js'
 

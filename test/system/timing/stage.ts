@@ -1,10 +1,10 @@
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import type { WalError } from '../../../src/index.js'
 import { nextTurn } from '../../../src/util/timers.js'
+import { Disk } from '../../helpers/disks/disk.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import type { LogOptions } from '../../helpers/open-log.js'
-import { Disk } from '../states/disk.js'
 
 /** Without a real timer or disk, a promise that takes this many event loop iterations never settles. */
 const MAX_TURNS = 20_000

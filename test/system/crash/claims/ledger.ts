@@ -3,8 +3,8 @@
 
 import type { SimulatedFileSystem } from '../../../../src/extensions/testing/simulated.js'
 import { type Entry, json, openWal, type Wal } from '../../../../src/index.js'
+import { Violation } from '../../../helpers/model/violation.js'
 import { DIRECTORY, SILENT } from '../harness.js'
-import { Violation } from '../violation.js'
 import { HOLDER, KEYS, textOf, type Value, type World } from './world.js'
 
 /** What is durable survives power loss, and what is committed survives SIGKILL. */

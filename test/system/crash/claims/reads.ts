@@ -1,7 +1,7 @@
 // A reader claims that each entry it gets is stored. If it ends without an error, it also claims to have missed none.
 import type { Entry, Wal, WalFollower } from '../../../../src/index.js'
+import { Violation } from '../../../helpers/model/violation.js'
 import { turns } from '../determinism.js'
-import { Violation } from '../violation.js'
 import type { Ledger } from './ledger.js'
 import { KEYS, textOf, type Value, type World } from './world.js'
 

@@ -1,5 +1,5 @@
 import type { WalOptions } from '../../../../src/index.js'
-import { Random } from '../../simulation/random.js'
+import { Random } from '../../../helpers/random.js'
 
 export const KEYS = ['a', 'b', 'c']
 /** The consumer that holds a log with retention. */

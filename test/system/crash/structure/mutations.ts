@@ -1,5 +1,11 @@
 import type { Random } from '../../../../src/extensions/testing/simulation/random.js'
-import { commitsIn, headerOf, rechecksumBlock, rechecksumCommit, rechecksumLine } from './rechecksum.js'
+import {
+  commitsIn,
+  headerOf,
+  rechecksumBlock,
+  rechecksumCommit,
+  rechecksumLine,
+} from '../../../helpers/segments/rechecksum.js'
 
 export type Files = Map<string, Buffer>
 

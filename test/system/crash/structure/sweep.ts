@@ -1,7 +1,7 @@
 import { resize } from '../../../../src/core/tuning.js'
 import { Random } from '../../../../src/extensions/testing/simulation/random.js'
+import { Violation } from '../../../helpers/model/violation.js'
 import { seedRandomBytes } from '../determinism.js'
-import { Violation } from '../violation.js'
 import { checkDirectory } from './check.js'
 import { mutate } from './mutations.js'
 import { takeSnapshots } from './snapshots.js'

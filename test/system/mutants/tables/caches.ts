@@ -23,7 +23,7 @@ export const CACHES: readonly Mutant[] = [
     file: 'src/file-log/reading/tail-cache.ts',
     from: 'if (leavesGap) this.clear()',
     to: '',
-    suites: ['test/file-log/reading/tail-cache.test.ts'],
+    suites: ['test/file-log/reading/tail-cache.long.test.ts'],
   },
   {
     name: 'an outdated producer state is used for the recovery start',

@@ -6,7 +6,7 @@ export const INTEGRITY: readonly Mutant[] = [
     file: 'src/integrity/repaired-log.ts',
     from: '    await file.sync()\n',
     to: '',
-    suites: ['test/integrity/repair.integration.test.ts', 'test/integrity/random.integration.test.ts'],
+    suites: ['test/integrity/repair.integration.test.ts', 'test/integrity/random.buffers.integration.test.ts'],
   },
   {
     name: 'repair continues past an undeclared gap',

@@ -14,8 +14,8 @@ export const WRITING: readonly Mutant[] = [
     from: 'i === count - 1 ? FLAG_ENDS_BATCH : 0',
     to: 'FLAG_ENDS_BATCH',
     suites: [
-      'test/system/contract/wal.test.ts',
-      'test/system/contract/wal.integration.test.ts',
+      'test/contract/wal.test.ts',
+      'test/contract/wal.integration.test.ts',
       'test/file-log/reading/slices.test.ts',
     ],
   },
@@ -24,14 +24,14 @@ export const WRITING: readonly Mutant[] = [
     file: 'src/file-log/writing/file-writer.ts',
     from: 'if (isTask(item) || item === openCommit || item.rotateBefore) break',
     to: 'if (isTask(item) || item === openCommit) break',
-    suites: ['test/file-log/writing/write-groups.test.ts'],
+    suites: ['test/file-log/writing/write-groups.long.test.ts'],
   },
   {
     name: 'an open commit joins a combined write',
     file: 'src/file-log/writing/file-writer.ts',
     from: 'if (isTask(item) || item === openCommit || item.rotateBefore) break',
     to: 'if (isTask(item) || item.rotateBefore) break',
-    suites: ['test/file-log/writing/write-groups.test.ts'],
+    suites: ['test/file-log/writing/write-groups.long.test.ts'],
   },
   {
     name: 'a commit is acknowledged without a sync',
@@ -39,8 +39,8 @@ export const WRITING: readonly Mutant[] = [
     from: 'if (syncing !== undefined) await syncing',
     to: '',
     suites: [
-      'test/system/contract/wal.test.ts',
-      'test/system/contract/wal.integration.test.ts',
+      'test/contract/wal.test.ts',
+      'test/contract/wal.integration.test.ts',
       'test/system/guard/calls.integration.test.ts',
     ],
   },

@@ -1,7 +1,7 @@
 // A service on shareWal(): its processes make calls at a steady rate, while overloads, handovers and faults happen.
 import { health } from '../../../../src/index.js'
+import { Random } from '../../../helpers/random.js'
 import { allows } from '../exceptions.js'
-import { Random } from '../random.js'
 import { type Application, type Run, type Scenario, withoutValues } from '../run.js'
 import { after, clock, SECOND, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'

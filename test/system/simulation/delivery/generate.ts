@@ -1,6 +1,6 @@
 // Turns a seed into a plan. Each seed enables a random subset of the features (swarm testing). A theme also enables
 // features that only matter together, and that would otherwise meet in one seed of a hundred.
-import type { Random } from '../random.js'
+import type { Random } from '../../../helpers/random.js'
 import { MINUTE, SECOND } from '../time.js'
 import type { SinkFault } from '../world/sink.js'
 import { NO_SPACE } from './policy.js'

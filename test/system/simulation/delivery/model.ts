@@ -1,6 +1,7 @@
 // What the log should contain, and what each consumer still owes its sink.
+
+import { Random } from '../../../helpers/random.js'
 import { allows, type ExceptionName } from '../exceptions.js'
-import { Random } from '../random.js'
 import { clock } from '../time.js'
 import type { Item } from '../world/sink.js'
 import type { Loss } from './consumer.js'

@@ -1,5 +1,5 @@
 import type { RunOptions } from '../../../../src/index.js'
-import type { Random } from '../random.js'
+import type { Random } from '../../../helpers/random.js'
 import { MINUTE, SECOND } from '../time.js'
 
 export interface Plan {

@@ -1,7 +1,7 @@
 // A stand-in for SQLite in WAL mode. Power loss can undo every commit since the last one that was synced.
 
 import { parsePosition } from '../../../../src/core/position.js'
-import type { Random } from '../random.js'
+import type { Random } from '../../../helpers/random.js'
 import { clock } from '../time.js'
 
 /**

@@ -5,7 +5,7 @@
 // - No segment has two days, unless the log has warned that it could not create one.
 // - Each segment starts for a reason: another day, a restart, or a lack of space.
 import { json, openWal, type Wal } from '../../../../src/index.js'
-import { Random } from '../random.js'
+import { Random } from '../../../helpers/random.js'
 import { type Application, type Run, type Scenario, withoutValues } from '../run.js'
 import { clock, MINUTE, SECOND, sleep } from '../time.js'
 import { Disk, isSyncFailure } from '../world/disk.js'

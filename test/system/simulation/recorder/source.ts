@@ -3,7 +3,7 @@ import { pipeline } from 'node:stream/promises'
 import { from, lastValueFrom } from 'rxjs'
 import type { Wal } from '../../../../src/index.js'
 import { appendTo } from '../../../../src/rxjs.js'
-import type { Random } from '../random.js'
+import type { Random } from '../../../helpers/random.js'
 import type { Run } from '../run.js'
 import type { SourcePlan } from './plan.js'
 

@@ -2,7 +2,7 @@
 import type { SharedWal } from '../../../../src/extensions/shared/index.js'
 import type { Wal } from '../../../../src/index.js'
 import type { Deferred } from '../../../../src/util/waiters.js'
-import type { Random } from '../random.js'
+import type { Random } from '../../../helpers/random.js'
 import { clock, SECOND, sleep } from '../time.js'
 import type { Process } from '../world/processes.js'
 

@@ -1,8 +1,8 @@
 // Clients that read through any server, and resume through another. Each gets every entry once, in order, or an error.
 import type { SharedWal } from '../../../../src/extensions/shared/index.js'
 import type { Entry } from '../../../../src/index.js'
-import { type Delivered, WAYS } from '../../readers/ways.js'
-import type { Random } from '../random.js'
+import type { Random } from '../../../helpers/random.js'
+import { type Delivered, WAYS } from '../../../helpers/readers/ways.js'
 import type { Run } from '../run.js'
 import { clock, SECOND, sleep } from '../time.js'
 import { requestFeed } from '../world/event-source.js'

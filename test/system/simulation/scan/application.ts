@@ -16,7 +16,7 @@ import { followWal, health, json, openWal, type Wal, type WalFollower } from '..
 import { deleteView } from '../../../../src/rxjs.js'
 import { succeeds } from '../../../../src/util/promises.js'
 import { fakeLogger } from '../../../helpers/fake-logger.js'
-import { Random } from '../random.js'
+import { Random } from '../../../helpers/random.js'
 import type { Application, Run, Scenario } from '../run.js'
 import { clock, MINUTE, productTimers, SECOND, sleep } from '../time.js'
 import { Disk } from '../world/disk.js'

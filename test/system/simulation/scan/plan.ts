@@ -1,5 +1,5 @@
 import type { WalOptions } from '../../../../src/index.js'
-import type { Random } from '../random.js'
+import type { Random } from '../../../helpers/random.js'
 import { MINUTE, SECOND } from '../time.js'
 
 export const KEYS = ['a', 'b', 'c', 'd'] as const

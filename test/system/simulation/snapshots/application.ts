@@ -1,5 +1,5 @@
 // An event-sourced service in one process: commands on long keys with `snapshots`, a read model, checkpoints and erasure.
-import type { Random } from '../random.js'
+import type { Random } from '../../../helpers/random.js'
 import type { Application } from '../run.js'
 import { SECOND } from '../time.js'
 import { KEYS, OPERATIONS } from './commands.js'

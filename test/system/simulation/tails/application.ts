@@ -6,8 +6,8 @@
 // - Whatever has happened before, tails that keep up share their reads.
 import { backupWal } from '../../../../src/extensions/admin/index.js'
 import { followWal, json, openWal, type Wal, type WalFollower } from '../../../../src/index.js'
-import { CountingFileSystem } from '../../guard/counting-file-system.js'
-import { Random } from '../random.js'
+import { CountingFileSystem } from '../../../helpers/disks/counting-file-system.js'
+import { Random } from '../../../helpers/random.js'
 import type { Application, Run, Scenario } from '../run.js'
 import { MINUTE, SECOND, sleep } from '../time.js'
 import { Disk, isSyncFailure } from '../world/disk.js'

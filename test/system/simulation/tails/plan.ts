@@ -1,5 +1,5 @@
-import type { WayName } from '../../readers/ways.js'
-import type { Random } from '../random.js'
+import type { Random } from '../../../helpers/random.js'
+import type { WayName } from '../../../helpers/readers/ways.js'
 import { SECOND } from '../time.js'
 
 export interface Plan {

@@ -1,5 +1,5 @@
 import type { WalError, WalFollower } from '../../../../src/index.js'
-import { type Delivered, WAYS } from '../../readers/ways.js'
+import { type Delivered, WAYS } from '../../../helpers/readers/ways.js'
 import { type Run, withoutValues } from '../run.js'
 import { sleep } from '../time.js'
 import type { History, Item, Payload } from './history.js'

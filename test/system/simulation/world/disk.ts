@@ -1,5 +1,5 @@
 import { SimulatedFileSystem, type SimulatedOperation } from '../../../../src/extensions/testing/index.js'
-import { Random } from '../random.js'
+import { Random } from '../../../helpers/random.js'
 import { after, clock, never, productTimers, sleep } from '../time.js'
 import { replaceFeedScheduler } from './feeds.js'
 

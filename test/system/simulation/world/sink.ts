@@ -1,4 +1,4 @@
-import { Random } from '../random.js'
+import { Random } from '../../../helpers/random.js'
 import { after, clock, SECOND } from '../time.js'
 
 /** What a sink knows about an entry. */

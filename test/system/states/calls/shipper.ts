@@ -1,7 +1,7 @@
 import { restoreWal, type WalShipper } from '../../../../src/extensions/ship/index.js'
 import { startShipper } from '../../../../src/extensions/ship/shipping/shipper.js'
 import { SimulatedFileSystem } from '../../../../src/extensions/testing/index.js'
-import { MemoryStore } from '../../../extensions/ship/memory-store.js'
+import { MemoryStore } from '../../../helpers/ship/memory-store.js'
 import type { Write } from '../oracle.js'
 import type { Scene } from '../scene.js'
 import { apart, type Rows, together, waitsFor } from './row.js'

@@ -1,7 +1,7 @@
 // Tails and replays start at any moment. Each delivers every entry from its start on, or fails for a reason.
 import type { WalFollower } from '../../../../../src/index.js'
-import { type History, type Pace, planRead, Reading, type ReadPlan } from '../../../readers/reading.js'
-import { Random } from '../../random.js'
+import { Random } from '../../../../helpers/random.js'
+import { type History, type Pace, planRead, Reading, type ReadPlan } from '../../../../helpers/readers/reading.js'
 import { after, clock, MINUTE, SECOND, sleep } from '../../time.js'
 import type { Payload } from '../model.js'
 import type { Actions } from '../scenario.js'
