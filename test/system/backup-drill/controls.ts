@@ -1,9 +1,7 @@
+import type { Break } from '../../helpers/breaks.js'
+
 /** A bug that the drill must find, and the alarm that shows it. */
-export interface Control {
-  name: string
-  file: string
-  from: string
-  to: string
+export interface Control extends Break {
   alarm: RegExp
 }
 

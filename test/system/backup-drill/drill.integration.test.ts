@@ -8,10 +8,10 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { rolldown } from 'rolldown'
 import { afterAll, describe, expect, it, onTestFinished } from 'vitest'
 import { verifyWal } from '../../../src/extensions/admin/index.js'
+import { breakPlugin } from '../../helpers/breaks.js'
 import { program } from '../../helpers/cli/shell.js'
 import { runNode } from '../../helpers/process.js'
 import { fromRoot } from '../../helpers/project.js'
-import { replaceOnce } from '../../helpers/replace.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { IS_SOAK } from '../../helpers/tier.js'
 import { CONTROLS, type Control } from './controls.js'
@@ -22,10 +22,8 @@ const root = tempDirectory('drill')
 afterAll(() => rmSync(root, { recursive: true }))
 
 async function build(control?: Control): Promise<string> {
-  const transform = (code: string, id: string) =>
-    control && id === fromRoot(control.file) ? replaceOnce(code, control.from, control.to) : undefined
   const input = fromRoot('test/system/backup-drill/main.ts')
-  const bundle = await rolldown({ input, platform: 'node', plugins: [{ name: 'control', transform }] })
+  const bundle = await rolldown({ input, platform: 'node', plugins: [control && breakPlugin(control)] })
   await bundle.write({ dir: root, format: 'esm', entryFileNames: 'main.mjs', chunkFileNames: '[hash].mjs' })
   await bundle.close()
   return join(root, 'main.mjs')

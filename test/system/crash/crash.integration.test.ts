@@ -1,6 +1,4 @@
-import { readFileSync } from 'node:fs'
 import { beforeAll, describe, expect, it } from 'vitest'
-import { fromRoot } from '../../helpers/project.js'
 import { IS_SOAK } from '../../helpers/tier.js'
 import { CONTROLS } from './controls.js'
 import { compileSimulation, runSimulation, TIMEOUT_MS } from './run.js'
@@ -73,11 +71,6 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
   it("ends a follower's scan of a dead writer whose watermark has an impossible index", async () => {
     const args = ['--seed', '987321', '--at', '47']
     expect(await runSimulation('corrupt directories tried', 'structure/main.js', ...args)).toBe(1)
-  })
-
-  it.each(CONTROLS)('has a control that still matches the code: $name', ({ edits }) => {
-    for (const { file, from } of edits)
-      expect(readFileSync(fromRoot('build/crash', file), 'utf8').split(from).length - 1, from).toBe(1)
   })
 
   it('detects injected bugs', async () => {

@@ -1,5 +1,6 @@
 import { readFileSync } from 'node:fs'
 import { parseArgs, stripVTControlCharacters } from 'node:util'
+import { applyBreak, brokenFiles } from '../../helpers/breaks.js'
 import { runNode } from '../../helpers/process.js'
 import type { Mutant } from './mutant.js'
 import { MUTANTS } from './table.js'
@@ -37,9 +38,13 @@ function matchesFilters({ name, file }: Mutant): boolean {
 }
 
 /** Runs the suites in order until a test fails. A mutant that fails only because it is not valid code proves nothing. */
-async function run({ name, file, from, suites, tests }: Mutant) {
-  if (readFileSync(file, 'utf8').split(from).length !== 2)
-    return { outcome: 'INVALID', detail: `its source text does not occur exactly once in ${file}` }
+async function run(mutant: Mutant) {
+  const { name, suites, tests } = mutant
+  try {
+    for (const file of brokenFiles(mutant)) applyBreak(mutant, file, readFileSync(file, 'utf8'))
+  } catch (error) {
+    return { outcome: 'INVALID', detail: (error as Error).message }
+  }
   process.env['WALRUS_MUTANT'] = name
   const narrowing = tests === undefined ? [] : ['--testNamePattern', tests]
   for (const suite of suites) {
