@@ -33,7 +33,7 @@ function request() {
   return body
 }
 
-/** Like a ServerResponse, it is not a Writable. See findings/node-writable-survives-minor-gc.sh. */
+/** Like a ServerResponse, it is not a Writable. Every Writable survives minor collections, which would distort the heap. */
 class Response extends EventEmitter {
   writeHead() {}
   flushHeaders() {}

@@ -164,7 +164,7 @@ it('stores each document once in a _bulk endpoint, and dead-letters only the bad
     })
     return response.end(JSON.stringify({ errors: true, items: items.map(create => ({ create })) }))
   })
-  const cwd = writeProgram(`${sample('../findings/products/sinks.md', 'checkBulk')}
+  const cwd = writeProgram(`${sample('reference/libraries.md', 'checkBulk')}
     import { json, openWal } from 'walrus-wal'
     const [wal, deadLetter] = await Promise.all(['buffer', 'dead'].map(name => openWal(name, { encoding: json() })))
     await wal.appendBatch(Array.from({ length: 20 }, (_, i) => ({ n: i + 1 })))
@@ -205,7 +205,7 @@ it.runIf(IS_SOAK)(
 
     const mappings = { properties: { n: { type: 'long' }, word: { type: 'keyword' }, flat: { type: 'flat_object' } } }
     await request('PUT', '/logs-1', { mappings, aliases: { logs: { is_write_index: false } } })
-    const cwd = writeProgram(`${sample('../findings/products/sinks.md', 'checkBulk')}
+    const cwd = writeProgram(`${sample('reference/libraries.md', 'checkBulk')}
     import { readFileSync } from 'node:fs'
     import { json, openWal } from 'walrus-wal'
     const [wal, deadLetter] = await Promise.all(['buffer', 'dead'].map(name => openWal(name, { encoding: json() })))
@@ -234,8 +234,7 @@ it.runIf(IS_SOAK)(
 
 it('resends what a sink received in the 15 s before its crash', async () => {
   const sink = await startSink()
-  const cwd =
-    writeProgram(`${sample('../findings/products/sinks.md', 'function resend').replace('await using', 'const')}
+  const cwd = writeProgram(`${sample('reference/libraries.md', 'function resend').replace('await using', 'const')}
     import { setTimeout } from 'node:timers/promises'
     import { forwardToHttp } from 'walrus-wal/http'
     await uplink.checkpoint(0)

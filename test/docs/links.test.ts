@@ -36,7 +36,7 @@ function pagesCitedBy(programs: string[]): string[] {
   return programs.flatMap(code => {
     const pages = new Map([...exported, ...constantsOf(code, /const (\w+) = '(\S+\.md)'/g)])
     const expanded = code.replace(/\$\{(\w+)\}/g, (text, name) => pages.get(name) ?? text)
-    return expanded.match(/\b((docs|findings)\/[\w/-]+|SECURITY)\.md(#[\w-]+)?/g) ?? []
+    return expanded.match(/\b(docs\/[\w/-]+|SECURITY)\.md(#[\w-]+)?/g) ?? []
   })
 }
 

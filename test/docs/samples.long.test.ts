@@ -6,11 +6,7 @@ import { sampleSuite, samplesIn } from './sample-suite.js'
 
 // Set PAGE to part of a path to check only that page. readme.test.ts runs the samples of the README.
 const ofGuides = projectFiles()
-  .filter(
-    path =>
-      /^((docs|findings\/products)\/.+\.md|examples\/recipes\/.+\.ts)$/.test(path) &&
-      path.includes(process.env['PAGE'] ?? ''),
-  )
+  .filter(path => /^(docs\/.+\.md|examples\/recipes\/.+\.ts)$/.test(path) && path.includes(process.env['PAGE'] ?? ''))
   .flatMap(samplesIn)
 const snippets = [...samplesIn('README.md'), ...ofGuides]
 

@@ -1,7 +1,7 @@
 import { readdirSync, readFileSync } from 'node:fs'
 import { fromRoot } from './project.js'
 
-const FOLDERS = ['bench', 'docs', 'examples', 'findings', 'inspector', 'scripts', 'src', 'test', 'wasm']
+const FOLDERS = ['bench', 'docs', 'examples', 'inspector', 'scripts', 'src', 'test', 'wasm']
 const GENERATED = /\/(node_modules|dist|build|scratch[^/]*)$/
 
 /** Lists the project's own files, relative to its root. Does not use git, which the unit tier cannot assume. */

@@ -5,7 +5,7 @@ const BUN_NAME = 'structured-bun'
 
 /** V8's format starts with this tag. Bun's starts with its version, as a little-endian u32. */
 const V8_VERSION_TAG = 0xff
-/** Bun 1.5 puts this first if the value contains a Buffer. See findings/bun-v8-serialize-format.sh. */
+/** Bun 1.5 puts this first if the value contains a Buffer. It starts with V8's tag, but Node.js cannot read it. */
 const BUN_ENVELOPE = '\xffBUN'
 
 export const OTHER_RUNTIME =

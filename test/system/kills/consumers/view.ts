@@ -9,7 +9,7 @@ export class View {
     // This build of SQLite locks with a directory, which a killed process leaves behind.
     rmSync(`${path}.lock`, { recursive: true, force: true })
     this.#database = new sqlite.Database(path)
-    // This build also does not roll back a killed process's transaction except in WAL mode (see findings/). The page
+    // This build also does not roll back a killed process's transaction except in WAL mode. The page
     // cache survives SIGKILL, so fsync is unnecessary.
     this.#database.exec(`
       PRAGMA locking_mode = EXCLUSIVE;
