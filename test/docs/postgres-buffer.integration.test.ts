@@ -6,9 +6,9 @@ import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { connectTest, type PostgresServer, startPgBouncer, startPostgres } from '../helpers/postgres/server.js'
 import { startProgram } from '../helpers/program.js'
 import { readProjectFile } from '../helpers/project-files.js'
-import { sample, writeProgram } from '../helpers/samples/programs.js'
+import { writeProgram } from '../helpers/samples/programs.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { replace } from './request-server.js'
+import { bufferServerCode } from './request-server.js'
 
 const WAIT = { timeout: 60_000, interval: 10 }
 
@@ -32,8 +32,7 @@ async function startServer(primary?: PostgresServer) {
 
 /** The program, and a client that repeats each request until it is acknowledged, as the guide tells it to. */
 function startBuffer(databaseUrl: string) {
-  const listening = "0, '127.0.0.1', function () { console.log(this.address().port) }"
-  const code = replace(sample('guides/store-and-forward.md', 'new pg.Client'), "8080, 'localhost'", listening)
+  const code = bufferServerCode()
   const cwd = writeProgram(`process.env.DATABASE_URL = process.argv[2]\n${code}`)
   let program = startProgram(cwd, 'main.mjs', databaseUrl)
   let acknowledged = 0

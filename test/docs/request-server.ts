@@ -17,6 +17,21 @@ export function serverCode(marker = 'const server ='): string {
   return sample(PAGE, 'function store(') + replace(sample(PAGE, marker), '8080', 'Number(process.argv[2])')
 }
 
+/** The buffer for PostgreSQL, with the guide's server and its shutdown in place of steps 2 and 3. It prints its port. */
+export function bufferServerCode(): string {
+  const buffer = sample('guides/store-and-forward.md', 'new pg.Client')
+  const [steps] = /^\/\/ 2\..*^await wal\.append.*?\n/ms.exec(buffer)!
+  const intake = sample(PAGE, 'function store(')
+  const listening = "0, '127.0.0.1', function () { console.log(this.address().port) }"
+  const server = [
+    ...intake.match(/^import .* from 'node:.*/gm)!,
+    intake.slice(intake.indexOf('const limits')),
+    replace(sample(PAGE, 'const server ='), "8080, '127.0.0.1'", listening),
+    sample(PAGE, 'SIGTERM'),
+  ]
+  return replace(buffer, steps, server.join('\n'))
+}
+
 /** Resolves once the server answers. */
 export async function startServer(cwd: string, port: number) {
   const program = startProgram(cwd, 'main.mjs', String(port))

@@ -12,6 +12,7 @@ import { SHELL_PRELUDE } from '../helpers/samples/backup-page.js'
 import { createLog, guideOpening } from '../helpers/samples/jetstream-programs.js'
 import { sample, writeProgram } from '../helpers/samples/programs.js'
 import { credentials, S3Server } from '../helpers/ship/s3-server.js'
+import { replace } from './request-server.js'
 
 const WAIT = { timeout: 60_000, interval: 10 }
 const PRINTED = readProjectFile(join('examples', 'exactly-once-ingestion/small-service.ts'))
@@ -36,16 +37,20 @@ const IN_HONO = SERVICE.replace(
   const app = new Hono().all('*', c => handle(c.env.incoming, c.env.outgoing).then(() => RESPONSE_ALREADY_SENT))
   createAdaptorServer(app).listen`,
 )
-const TOTALS_ROUTE = `
-  if (request.url === '/totals') {
-    await totals.catchUp()
-    return response.end(JSON.stringify(database.prepare('SELECT * FROM totals').all()))
-  }`
 const LISTEN = `.listen(Number(process.argv[2]), '127.0.0.1', function () { console.log(this.address().port) })`
 
 const shell = promisify(exec)
 const bodyOf = (...items: unknown[]) => items.map(item => `${JSON.stringify({ item })}\n`).join('')
 const soldOnce = (...items: string[]) => items.map(item => ({ item, sold: 1 }))
+
+/** The archive guide's program, around the small service's server with the line that the guide adds. */
+function archivedService(): string {
+  const [, line, added] = /```diff\n (.*)\n\+(.*)\n/.exec(readProjectFile('docs/guides/archive.md'))!
+  const [server] = /^createServer\(.*?\.listen\(.*?\)/ms.exec(PRINTED)!
+  const imports = PRINTED.match(/^import .* from 'node:(http|stream\/promises)'/gm)!.join('\n')
+  const program = sample('guides/archive.md', 'restoreReadModels(')
+  return `${imports}\n${replace(program, '// Start your server here.', replace(server, line!, `${line}\n${added}`))}`
+}
 
 /** Returns the program's directory. */
 function install(source: string): string {
@@ -155,7 +160,7 @@ it('answers 503 while the archive is down, and continues on a new machine', asyn
   vi.stubEnv('AWS_ENDPOINT_URL', server.endpoint)
   vi.stubEnv('AWS_REGION', 'us-east-1')
 
-  const source = sample('guides/archive.md', 'createServer(').replace('response) => {', `$&${TOTALS_ROUTE}`)
+  const source = archivedService()
   const old = await start(install(source))
   await expect.poll(() => old.post('a', bodyOf('tea'))).toMatch(/stored|duplicate/)
   await server.kill()
