@@ -58,7 +58,7 @@ const ROUTES: Record<string, Route> = {
 type Open = (encoding: Encoding<unknown>) => Promise<{ writer: AppendableWal<unknown>; reader: ReadableWal<unknown> }>
 
 /** `skipped` matches the routes that the reader does not have. */
-export function asyncContextTests(open: Open, skipped?: RegExp): void {
+export function callerContextSuite(open: Open, skipped?: RegExp): void {
   const routes = Object.entries(ROUTES).filter(([name]) => !skipped?.test(name))
 
   test.each(routes)('the callbacks of %s run in the async context of their reader', async (_name, route) => {
@@ -92,7 +92,7 @@ export function asyncContextTests(open: Open, skipped?: RegExp): void {
 
 export function asyncContextSuite(createFixture: FixtureFactory): void {
   describe('async context', () => {
-    asyncContextTests(async encoding => {
+    callerContextSuite(async encoding => {
       const wal = await createFixture().openAs(encoding)
       return { writer: wal, reader: wal }
     })

@@ -1,17 +1,10 @@
 import { getEventListeners } from 'node:events'
 import { describe, expect, test } from 'vitest'
 import { json, text } from '../../src/codec/encodings/encoding.js'
-import type { Log } from '../../src/core/backend/log.js'
-import type { Cursor, ReadOptions, TailOptions } from '../../src/core/types/reading.js'
-import { iterate } from '../../src/streams/iterator.js'
-import { replayRequest, tailRequest } from '../../src/streams/read-options.js'
+import type { Cursor } from '../../src/core/types/reading.js'
 import type { OpenLog } from '../helpers/controlled-log.js'
+import { replay, tail } from '../helpers/readers/backend-reads.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
-
-type Read<T> = number | TailOptions<T> | undefined
-const replay = <T>(log: Log<T, never>, options?: number | ReadOptions<T>): Cursor<T> =>
-  iterate(log, replayRequest(options))
-export const tail = <T>(log: Log<T, never>, options?: Read<T>): Cursor<T> => iterate(log, tailRequest(options))
 
 const done = { value: undefined, done: true }
 

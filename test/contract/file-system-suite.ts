@@ -28,7 +28,7 @@ export interface Supports {
 }
 
 /** The contract of FileSystem. Each implementation's test file runs it. */
-export function fileSystemConformance(name: string, supports: Supports, setUp: () => Promise<Fixture>): void {
+export function fileSystemSuite(name: string, supports: Supports, setUp: () => Promise<Fixture>): void {
   const testWithLinks = test.runIf(supports.links !== false)
   describe(`FileSystem contract: ${name}`, () => {
     let fixture: Fixture

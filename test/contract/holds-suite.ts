@@ -1,10 +1,10 @@
 import { describe, expect, test } from 'vitest'
 import { internalsOf } from '../../src/core/internals.js'
 import { aggregates, type Wal } from '../../src/index.js'
+import { consumerAt, KEEP_HELD } from '../helpers/consumers/keep-held.js'
 import { type FixtureFactory, fill } from '../helpers/log-fixture.js'
 import { ModelView } from '../helpers/projections/model-view.js'
 import { until, walError } from '../helpers/waiting.js'
-import { consumerAt, KEEP_HELD } from './keep-held-suite.js'
 
 /** Where the log starts once everything is deleted that no reader holds. */
 async function firstHeld(wal: Wal<string>): Promise<number> {

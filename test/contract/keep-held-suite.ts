@@ -1,17 +1,7 @@
 import { describe, expect, test } from 'vitest'
-import type { Wal } from '../../src/core/types/log.js'
+import { consumerAt, KEEP_HELD } from '../helpers/consumers/keep-held.js'
 import { collectIndexes, fill, range, type SimulatedFixtureFactory } from '../helpers/log-fixture.js'
 import { until, walError } from '../helpers/waiting.js'
-
-export const KEEP_HELD = { keepHeld: true }
-
-/** Opens a consumer whose stored checkpoint is `index`. */
-export async function consumerAt(wal: Wal<string>, index: number, name = 'mirror') {
-  const consumer = wal.consumer(name)
-  await consumer.seek(index + 1)
-  await consumer.checkpoint()
-  return consumer
-}
 
 export function keepHeldSuite(createFixture: SimulatedFixtureFactory): void {
   async function tenEntries() {

@@ -3,17 +3,11 @@ import { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
-import type { Log } from '../../src/core/backend/log.js'
 import type { Entry } from '../../src/core/types/entries.js'
-import type { EntryStream, TailOptions } from '../../src/core/types/reading.js'
-import { readableRequest } from '../../src/streams/read-options.js'
-import { readable } from '../../src/streams/readable.js'
+import type { EntryStream } from '../../src/core/types/reading.js'
 import type { OpenLog } from '../helpers/controlled-log.js'
+import { open } from '../helpers/readers/backend-reads.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
-
-export function open<T>(log: Log<T, never>, options?: TailOptions<T> & { live?: boolean }): EntryStream<T> {
-  return readable(log, readableRequest(options))
-}
 
 export function readableSuite(openLog: OpenLog): void {
   const count = 2000

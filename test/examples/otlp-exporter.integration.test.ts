@@ -1,4 +1,4 @@
-// kills.test.ts exports spans through an outage and a kill.
+// kills.long.test.ts exports spans through an outage and a kill.
 import { spawn } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -3,7 +3,7 @@ import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { nodeFileSystem as fs } from '../../src/file-system/node.js'
-import { fileSystemConformance } from '../contract/file-system-suite.js'
+import { fileSystemSuite } from '../contract/file-system-suite.js'
 import {
   canLinkDirectories,
   canLinkFiles,
@@ -16,7 +16,7 @@ import {
 import { spawnSync } from '../helpers/sync-process.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
-fileSystemConformance('nodeFileSystem', { direct: IS_LINUX, links: canLinkDirectories() }, async () => {
+fileSystemSuite('nodeFileSystem', { direct: IS_LINUX, links: canLinkDirectories() }, async () => {
   const directory = tempDirectory('fs')
   return {
     fs,

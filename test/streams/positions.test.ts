@@ -7,8 +7,8 @@ import type { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { followWal, openWal, text } from '../../src/index.js'
 import { consume } from '../../src/rxjs.js'
 import { deferred } from '../../src/util/waiters.js'
-import { expectResume, REPLACED } from '../contract/resume-suite.js'
 import { fill, indexes, open, runUntil } from '../helpers/consumers/logs.js'
+import { expectResume, REPLACED } from '../helpers/readers/resume.js'
 import { walError } from '../helpers/waiting.js'
 
 const KEYED = { key: 'a' }

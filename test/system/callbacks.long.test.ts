@@ -28,7 +28,7 @@ import {
   type WalConsumer,
 } from '../../src/index.js'
 import { appendTo, consume, observe, scanLog } from '../../src/rxjs.js'
-import { asyncContextTests } from '../contract/async-context-suite.js'
+import { callerContextSuite } from '../contract/async-context-suite.js'
 import { serve } from '../helpers/http-server.js'
 import { answerTo } from '../helpers/position-row.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
@@ -442,7 +442,7 @@ describe('a finished result', () => {
 
 // The contract suites run these tests on the writer of each backend.
 describe('on a follower', () => {
-  asyncContextTests(async encoding => {
+  callerContextSuite(async encoding => {
     const fileSystem = new SimulatedFileSystem()
     const writer = closeLater(await openWal('/log', { encoding, fileSystem }))
     return { writer, reader: closeLater(await followWal('/log', { encoding, fileSystem, pollIntervalMs: 1 })) }
@@ -463,7 +463,7 @@ describe.skipIf(process.platform === 'win32')('on a shared log', () => {
     }
   })
 
-  asyncContextTests(async encoding => {
+  callerContextSuite(async encoding => {
     const directory = join(tempDirectory('callbacks'), 'log')
     const writer = closeLater(await shareWal(directory, { encoding }))
     return { writer, reader: closeLater(await shareWal(directory, { encoding })) }

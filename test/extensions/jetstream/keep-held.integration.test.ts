@@ -1,7 +1,7 @@
 // What all backends share is in test/contract/keep-held-suite.ts.
 import { jetstream } from '@nats-io/jetstream'
 import { describe, expect, it } from 'vitest'
-import { consumerAt, KEEP_HELD } from '../../contract/keep-held-suite.js'
+import { consumerAt, KEEP_HELD } from '../../helpers/consumers/keep-held.js'
 import { intercept } from '../../helpers/jetstream/connections.js'
 import { openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'

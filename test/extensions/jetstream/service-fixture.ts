@@ -7,9 +7,9 @@ import {
   serveJetStreamWal,
 } from '../../../src/extensions/jetstream/index.js'
 import { json } from '../../../src/index.js'
-import { type TestFunctions, testService } from '../../contract/call-suite.js'
 import { uniqueName } from '../../helpers/jetstream/logs.js'
 import { eventually } from '../../helpers/shared/fixture.js'
+import { type TestFunctions, testService } from '../../helpers/shared/test-service.js'
 
 const quiet = { debug() {}, info() {}, warn() {}, error() {} }
 

@@ -3,9 +3,10 @@ import { describe, expect, expectTypeOf, it, onTestFinished, vi } from 'vitest'
 import { type SharedWal, shareWal } from '../../../src/extensions/shared/index.js'
 import { CALL_LIMIT } from '../../../src/extensions/shared/protocol.js'
 import { aggregates, health, json, type Wal } from '../../../src/index.js'
-import { callSuite, setWait, type TestFunctions, testService } from '../../contract/call-suite.js'
+import { callSuite } from '../../contract/call-suite.js'
 import { CAN_SHARE } from '../../helpers/platform.js'
 import { dataOf, eventually, sharedFixture } from '../../helpers/shared/fixture.js'
+import { setWait, type TestFunctions, testService } from '../../helpers/shared/test-service.js'
 
 type Service = SharedWal<unknown, unknown, TestFunctions>
 

@@ -1,7 +1,7 @@
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
-import { fileSystemConformance } from '../../contract/file-system-suite.js'
+import { fileSystemSuite } from '../../contract/file-system-suite.js'
 
-fileSystemConformance('SimulatedFileSystem', { direct: true }, async () => {
+fileSystemSuite('SimulatedFileSystem', { direct: true }, async () => {
   const fs = new SimulatedFileSystem()
   await fs.createDirectory('/work')
   return {

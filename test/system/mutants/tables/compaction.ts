@@ -3,8 +3,8 @@ import type { Mutant } from '../mutant.js'
 const COMPACTOR = 'src/file-log/rewriting/compactor.ts'
 const REWRITER = 'src/file-log/rewriting/rewriter.ts'
 const STORE = 'src/segments/writing/segment-store.ts'
-const ERASURE = ['test/file-log/compaction/erasure.test.ts']
-const FAULTS = ['test/file-log/compaction/faults.long.test.ts']
+const ERASURE = ['test/file-log/rewriting/erasure.test.ts']
+const FAULTS = ['test/file-log/rewriting/faults.long.test.ts']
 
 export const COMPACTION: readonly Mutant[] = [
   {
