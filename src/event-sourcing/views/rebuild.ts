@@ -2,7 +2,7 @@ import { dirname } from 'node:path'
 import { hasRetention, isJetStream } from '../../core/capabilities.js'
 import { WalError } from '../../core/errors.js'
 import { viewsOfHolds } from '../../core/hold-kind.js'
-import { internalsOf } from '../../core/internals.js'
+import { internalsOf, type ViewHold } from '../../core/internals.js'
 import type { WalBase } from '../../core/types/log.js'
 import { CONSUMER_NAME } from '../../core/validate.js'
 import { VIEW_RECOVERY, VIEWS_GUIDE } from '../../core/view-advice.js'
@@ -12,7 +12,6 @@ import { findLastErased } from '../../log/reading/last-erased.js'
 import { canRebuildView, hasLostState } from '../../segments/snapshots/can-rebuild.js'
 import { type SnapshotMedium, snapshotFiles } from '../../segments/snapshots/snapshot-medium.js'
 import type { LoadResult } from '../snapshots/store.js'
-import type { ViewHold } from './hold.js'
 import { isClaimedForDeletion, type View } from './options.js'
 
 const JETSTREAM_RECOVERY = 'walrus-wal/docs/reference/jetstream.md#recovering-a-view'
@@ -21,10 +20,10 @@ const JETSTREAM_RECOVERY = 'walrus-wal/docs/reference/jetstream.md#recovering-a-
 export class RebuildCheck<T, State> {
   readonly #wal: WalBase<T>
   readonly #view: View<T, State>
-  readonly #hold: ViewHold<T, State>
+  readonly #hold: ViewHold
   readonly #medium: SnapshotMedium
 
-  constructor(wal: WalBase<T>, view: View<T, State>, hold: ViewHold<T, State>) {
+  constructor(wal: WalBase<T>, view: View<T, State>, hold: ViewHold) {
     this.#wal = wal
     this.#view = view
     this.#hold = hold

@@ -5,6 +5,7 @@ import { systemClock } from '../../util/clock.js'
 import { setBackgroundRxTimer } from '../../util/timers.js'
 import { type Deferred, deferred } from '../../util/waiters.js'
 import type { StateAt } from './fold.js'
+import { isStoredAfter } from './hold.js'
 import type { View } from './options.js'
 import type { ViewStorage } from './storage.js'
 

@@ -1,13 +1,13 @@
 import { refusedResult, refusePromise } from '../../core/callbacks.js'
 import { isJetStream } from '../../core/capabilities.js'
 import { logClosed, WalError } from '../../core/errors.js'
-import { internalsOf } from '../../core/internals.js'
+import { internalsOf, type ViewHold } from '../../core/internals.js'
 import { isClosing } from '../../core/status.js'
 import type { EntryMetadata } from '../../core/types/entries.js'
 import type { WalBase } from '../../core/types/log.js'
 import type { LoadResult, Snapshot } from '../snapshots/store.js'
 import type { StateAt } from './fold.js'
-import { ViewHold } from './hold.js'
+import { isStoredAfter, openHold } from './hold.js'
 import type { View } from './options.js'
 import { RebuildCheck } from './rebuild.js'
 
@@ -25,7 +25,7 @@ type Start<State> = Pick<Snapshot<State>, 'state' | 'index' | 'position'> & { pa
  * process that died before the fsync.
  */
 export class ViewStorage<T, State> {
-  readonly hold: ViewHold<T, State>
+  readonly hold: ViewHold
   readonly #wal: WalBase<T>
   readonly #view: View<T, State>
   /** The last save, if it has completed every step, and the index of the oldest snapshot that it has kept. */
@@ -40,7 +40,7 @@ export class ViewStorage<T, State> {
   constructor(wal: WalBase<T>, view: View<T, State>) {
     this.#wal = wal
     this.#view = view
-    this.hold = new ViewHold(wal, view)
+    this.hold = openHold(wal, view)
   }
 
   async load(): Promise<Start<State>> {
@@ -53,7 +53,7 @@ export class ViewStorage<T, State> {
 
     // After damage to the newest snapshot, or with a new revision, the view needs entries that its hold has released.
     // The hold moves before an initial state is saved. Otherwise a crash would leave what looks like a lost snapshot.
-    if (this.hold.isAfter(startIndex) && !this.#isClosed)
+    if (isStoredAfter(this.hold, startIndex) && !this.#isClosed)
       await this.hold.move(loaded?.position ?? history.positionAt(startIndex))
 
     this.#unprunedIndex = await this.#findUnprunedIndex(startIndex)

@@ -1,0 +1,57 @@
+import type { ViewFailure, ViewHold } from '../core/internals.js'
+import { isClosing, isWorking } from '../core/status.js'
+import type { ConsumerOptions, WalConsumer } from '../core/types/consumers.js'
+import { type ConsumerState, DEFAULT_STALL_TIMEOUT_MS } from './state/state.js'
+
+/**
+ * The hold of a scanLog() view on a writer: a consumer with a reserved name that never reads. The view has a cursor of
+ * its own, and moves this checkpoint to each snapshot that it has saved.
+ */
+export class ViewCheckpoint<T> implements ViewHold {
+  readonly name: string
+  readonly #state: ConsumerState<T>
+  readonly #open: (options: ConsumerOptions<T>) => WalConsumer<T>
+  /** It never counts as stalled, because a view that is only queried lags by design. It stays open, and so does `#state`. */
+  readonly #consumer: WalConsumer<T>
+  /** A second handle, whose timeout overrides that. */
+  #watched: WalConsumer<T> | undefined
+
+  constructor(state: ConsumerState<T>, open: (options: ConsumerOptions<T>) => WalConsumer<T>) {
+    this.name = state.name
+    this.#state = state
+    this.#open = open
+    this.#consumer = open({ stallTimeoutMs: Infinity })
+  }
+
+  get storedIndex(): number | undefined {
+    const { progress, loadError } = this.#state.checkpoint
+    // The next move replaces an unusable checkpoint, or reports why it cannot.
+    return loadError === undefined ? progress?.index : Infinity
+  }
+
+  async move(position: string): Promise<void> {
+    await this.#consumer.seek({ position })
+  }
+
+  recordProgress(): void {
+    this.#state.recordProgress()
+  }
+
+  watch(): void {
+    if (!isClosing(this.#state.log)) this.#watched ??= this.#open({ stallTimeoutMs: DEFAULT_STALL_TIMEOUT_MS })
+  }
+
+  unwatch(): void {
+    this.#watched?.close().catch(() => undefined) // It has nothing of its own to store.
+    this.#watched = undefined
+  }
+
+  setRunning(isRunning: boolean): void {
+    this.#state.isViewRunning = isRunning
+  }
+
+  async setFailure(failure: ViewFailure | undefined): Promise<void> {
+    // A log that has failed has a reason of its own, and the checkpoint may belong to the next writer.
+    if (isWorking(this.#state.log)) await this.#state.setViewFailure(failure)
+  }
+}
