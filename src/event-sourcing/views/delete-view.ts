@@ -2,6 +2,7 @@ import { logClosed } from '../../core/errors.js'
 import { viewHoldName } from '../../core/hold-kind.js'
 import { internalsOf, localLogRule } from '../../core/internals.js'
 import { defaultLogger } from '../../core/logger.js'
+import { isListed } from '../../core/options.js'
 import { isWorking } from '../../core/status.js'
 import type { WalBase } from '../../core/types/log.js'
 import { checkArgument, invalidOption } from '../../core/validate.js'
@@ -25,7 +26,7 @@ export async function deleteView<T>(wal: WalBase<T>, name: string): Promise<void
   checkArgument('deleteView()', 'name', name, nameRule)
   const { log, consumers, guardedFileSystem, logger = defaultLogger } = internalsOf(wal)!
   if (log.follower !== undefined) throw invalidOption('deleteView() needs the writer of the log, and not a follower')
-  if (consumers.isListed(name))
+  if (isListed(consumers.retention, name))
     throw invalidOption(
       `deleteView() has not deleted '${name}', because retention.holdForConsumers lists it. Only if the view is retired, remove it from that list`,
     )
@@ -34,7 +35,7 @@ export async function deleteView<T>(wal: WalBase<T>, name: string): Promise<void
 
   // The snapshots go before the hold. After a crash, the view is either exact or refused.
   const clearing = storeOfView(viewDirectory(log.name, name), { fileSystem: guardedFileSystem }).clear(wal)
-  consumers.endAfter(clearing)
+  consumers.closeDelays.endAfter(clearing)
   await clearing
   const hold = viewHoldName(name)
   const existing = consumers.ownInfos()

@@ -2,6 +2,7 @@ import { isConsumerName } from '../../checkpoints/name.js'
 import { hasRetention, isJetStream } from '../../core/capabilities.js'
 import { viewHoldName } from '../../core/hold-kind.js'
 import { internalsOf, localLogRule } from '../../core/internals.js'
+import { isListed } from '../../core/options.js'
 import type { Encoding, Entry } from '../../core/types/entries.js'
 import type { WalBase } from '../../core/types/log.js'
 import { checkArgument, checkOptions, invalidOption, type OptionRule, oneOf, rules, show } from '../../core/validate.js'
@@ -123,7 +124,8 @@ function checkArguments<T, State>(wal: WalBase<T>, name: string, options: ScanLo
     throw invalidOption("scanLog() needs a 'directory' for its snapshots on a follower of files, and with 'moveHold'")
   if (log.follower === undefined && (options.directory ?? options.moveHold) !== undefined)
     throw invalidOption("scanLog() takes no 'directory' or 'moveHold' on a writer, which keeps the view with its log")
-  if (hasRetention(log) && !consumers.alwaysHolds(name)) {
+  const isAlwaysHeld = isListed(consumers.retention, name) && consumers.retention?.whenFull === 'pause'
+  if (hasRetention(log) && !isAlwaysHeld) {
     throw invalidOption(
       `scanLog() needs the entries that no snapshot has, but retention may not wait for '${name}'. retention.holdForConsumers must list its name, and retention.whenFull must be 'pause'`,
     )

@@ -3,6 +3,7 @@ import { hasRetention, isJetStream } from '../../core/capabilities.js'
 import { WalError } from '../../core/errors.js'
 import { viewsOfHolds } from '../../core/hold-kind.js'
 import { internalsOf, type ViewHold } from '../../core/internals.js'
+import { isListed } from '../../core/options.js'
 import type { WalBase } from '../../core/types/log.js'
 import { CONSUMER_NAME } from '../../core/validate.js'
 import { VIEW_RECOVERY, VIEWS_GUIDE } from '../../core/view-advice.js'
@@ -69,7 +70,7 @@ export class RebuildCheck<T, State> {
     const { log, consumers } = internalsOf(this.#wal)!
     if (!hasRetention(log)) return []
     const views = viewsOfHolds(consumers.ownInfos())
-    return views.filter(view => !consumers.isListed(view) && !isClaimedForDeletion(this.#wal, view))
+    return views.filter(view => !isListed(consumers.retention, view) && !isClaimedForDeletion(this.#wal, view))
   }
 
   #trimmedError(advice: string): WalError {

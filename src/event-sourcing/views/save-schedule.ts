@@ -105,7 +105,8 @@ export class SaveSchedule<T, State> {
   readonly #flush = (): Promise<void> | undefined => {
     const { saved, hold } = this.#storage
     const index = internalsOf(this.#wal)!.log.segmentInfos()[0]?.lastIndex ?? 0
-    if (this.#phase === 'starting') return hold.isAfter(index - 1) ? undefined : this.#started.promise.then(this.#flush)
+    if (this.#phase === 'starting')
+      return isStoredAfter(hold, index - 1) ? undefined : this.#started.promise.then(this.#flush)
     if (this.#phase === 'stopped') return this.saving
 
     // A save in progress may have begun before that segment was full.

@@ -174,7 +174,7 @@ class Recovery {
     this.#checkpoints = new Map((await consumers.storedPositions()).map(position => [position.name, position]))
     const unrecorded: RestorableView[] = []
     for (const view of views) {
-      if ((await consumers.viewStart(view.name)) === undefined) unrecorded.push(view)
+      if ((await consumers.viewStarts.load(view.name)) === undefined) unrecorded.push(view)
       else view.confirmName()
     }
     // The record silences every later start, and this one may end before run().
@@ -195,7 +195,7 @@ class Recovery {
   async #recordName({ name }: RestorableView): Promise<void> {
     const { consumers } = this.#wal.shared?.owned() ?? this.#wal
     // A missing record costs only a warning, so a full disk must not fail the start. The next call tries again.
-    await consumers.storeViewStart(name, 0).catch(() => undefined)
+    await consumers.viewStarts.record(name, 0).catch(() => undefined)
   }
 
   /**
@@ -205,7 +205,7 @@ class Recovery {
    */
   async #settleStart(view: RestorableView): Promise<number> {
     const { log, consumers, shared, logger } = this.#wal
-    const recorded = await consumers.viewStart(view.name)
+    const recorded = await consumers.viewStarts.load(view.name)
     if (recorded !== undefined && recorded.loss === undefined) return recorded.index
     // An unreadable record stays. A diverged one would look valid again once the log has forgotten its epoch.
     const code = recorded?.loss?.code
@@ -217,7 +217,7 @@ class Recovery {
 
     const isNew = recorded === undefined && (await view.readPosition()) === undefined && !this.#hasRun(view)
     const index = isNew ? log.firstIndex - 1 : 0
-    await (shared?.owned() ?? this.#wal).consumers.storeViewStart(view.name, index)
+    await (shared?.owned() ?? this.#wal).consumers.viewStarts.record(view.name, index)
     return index
   }
 

@@ -1,0 +1,28 @@
+import type { CloseDelays } from '../core/internals.js'
+
+/** What close() must wait for on behalf of views: first their last saves, and then the writes that are still running. */
+export class ViewShutdown implements CloseDelays {
+  readonly #listeners = new Set<() => Promise<void>>()
+  #writes: Promise<unknown> = Promise.resolve()
+
+  onEnd(listener: () => Promise<void>): () => void {
+    this.#listeners.add(listener)
+    return () => this.#listeners.delete(listener)
+  }
+
+  endAfter(write: Promise<unknown>): void {
+    this.#writes = this.#writes.then(() => write).catch(() => undefined) // The caller receives the error.
+  }
+
+  /** Calls and removes the listeners. Returns their promises. */
+  stopViews(): Promise<void>[] {
+    const listeners = [...this.#listeners]
+    this.#listeners.clear()
+    return listeners.map(listener => listener())
+  }
+
+  /** Resolves once the writes that were passed to endAfter() so far have ended. */
+  get settled(): Promise<unknown> {
+    return this.#writes
+  }
+}

@@ -1,0 +1,69 @@
+import { viewStartName } from '../checkpoints/name.js'
+import {
+  type CheckpointReader,
+  type CheckpointStore,
+  type ConsumerPosition,
+  isRemoteStore,
+} from '../core/backend/checkpoint-store.js'
+import type { ReadableLog } from '../core/backend/log.js'
+import type { History } from '../core/history.js'
+import type { ViewStarts } from '../core/internals.js'
+import { positionAt } from '../core/position.js'
+import { isWorking } from '../core/status.js'
+import { loadPosition } from './stored-position.js'
+
+interface ViewStartsConfig {
+  log: ReadableLog<unknown>
+  history: History
+  store: CheckpointStore | undefined
+  readCheckpoints?: (() => Promise<CheckpointReader>) | undefined
+}
+
+/** Keeps each start in the checkpoint store, under a name that no consumer can have. */
+export class StoredViewStarts implements ViewStarts {
+  readonly #config: ViewStartsConfig
+  /** The store allows one call for a name at a time. */
+  #writes = Promise.resolve()
+
+  constructor(config: ViewStartsConfig) {
+    this.#config = config
+  }
+
+  /** Resolves once the calls of record() that were made so far have ended. */
+  get settled(): Promise<void> {
+    return this.#writes
+  }
+
+  async load(view: string): Promise<ConsumerPosition | undefined> {
+    const { store, readCheckpoints } = this.#config
+    return loadPosition(this.#config, viewStartName(view), (await readCheckpoints?.()) ?? store!)
+  }
+
+  async list(): Promise<ConsumerPosition[]> {
+    const { store, readCheckpoints } = this.#config
+    if (isRemoteStore(store)) return []
+    const from = (await readCheckpoints?.()) ?? store!
+    const views = (await from.listStartedViews?.()) ?? []
+    return views.flatMap(view => {
+      const start = loadPosition(this.#config, viewStartName(view), from)
+      return start === undefined ? [] : { ...start, name: view }
+    })
+  }
+
+  async record(view: string, index: number): Promise<void> {
+    const { log, store, history } = this.#config
+    if (store === undefined || !isWorking(log)) return
+    const name = viewStartName(view)
+    const record = { logId: history.logId, position: positionAt(index, history.epochs) }
+    const write = () => store.store(name, record, { replace: true }).finally(() => store.release(name))
+    const written = this.#writes.then(write)
+    this.#writes = written.catch(() => undefined) // The caller receives the error.
+    await written
+  }
+
+  async copy({ name, index, loss }: ConsumerPosition): Promise<void> {
+    const { log, store } = this.#config
+    if (isRemoteStore(store)) return
+    await this.record(name, loss === undefined ? Math.min(index, log.lastIndex) : 0)
+  }
+}
