@@ -187,6 +187,7 @@ export interface LogBackend<T, In = T> extends Log<T, In>, ReadableLog<T> {
   appendBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): Promise<IndexRange>
   /** With `findHold`, it stops at the hold that this returns when the truncation has its turn. */
   truncateBefore(index: number, findHold?: FindHold): Promise<void>
+  truncateAfter(index: number): Promise<void>
   reset(nextIndex: number): Promise<void>
   /** Like `writer.resume()`, for a backend that must first retry other work. */
   resume?(): Promise<void>

@@ -5,6 +5,7 @@ import type { IndexRange } from '../types/reports.js'
 
 /** The calls that go straight to the LogWriter, because they are the same on every backend. */
 export interface LogControl {
+  readonly admission: AdmissionControl
   readonly conditions: AcceptedState
   readonly accepted: AcceptedEntries
   /** The error that appends are rejected with while the log is paused. */
@@ -17,8 +18,6 @@ export interface LogControl {
   readonly expectedAppends: Promise<unknown> | undefined
   /** Announces calls that will append once `ready`, which must not reject, resolves. Until then, the log needs a drain. */
   expectAppends(ready: Promise<void>): void
-  /** The first step of acceptBatch(). It stops at the first entry that exceeds a size limit. */
-  encodeBatch(entries: readonly EntryInput<unknown>[]): Uint8Array[]
   /** The promise of a write call for entries that were accepted in this same call stack. See `QueuedCommit.wait`. */
   acknowledged(range: IndexRange, signal?: AbortSignal): Promise<IndexRange>
   /** Records that an accepted entry has no promise, so that close() rejects if it is discarded. */
@@ -30,12 +29,17 @@ export interface LogControl {
   /** Later appends are written once `ready`, which must not reject, has resolved. Syncs go on meanwhile. */
   writeAfter(ready: Promise<void>): void
   resume(): Promise<void>
-  truncateAfter(index: number): Promise<void>
+  /** Durably adds bits of log-facts.ts, ahead of the entries that are accepted later. */
+  recordFacts(facts: number): Promise<void>
+}
+
+/** The calls of the writer's `Admission` that append nothing. */
+export interface AdmissionControl {
+  /** The first step of acceptBatch(). It stops at the first entry that exceeds a size limit. */
+  encodeBatch(entries: readonly EntryInput<unknown>[]): Uint8Array[]
   deleteProducer(id: string): Promise<void>
   /** Durably replaces all producers, after the entries accepted so far. Atomic only per producer. */
   replaceProducers(states: ProducerStates): Promise<void>
-  /** Durably adds bits of log-facts.ts, ahead of the entries that are accepted later. */
-  recordFacts(facts: number): Promise<void>
 }
 
 /** The keys and producers after all accepted writes. */

@@ -90,7 +90,7 @@ export class Twin<T, State> {
 
     // Whatever the encoding or a limit refuses leaves the copy unchanged, so it must not cost another one.
     assertBatchEntries(values.length)
-    const payloads = log.writer.encodeBatch(Array.from(values, data => ({ data })))
+    const payloads = log.writer.admission.encodeBatch(Array.from(values, data => ({ data })))
     const entries = log.writer.accepted.preview(payloads).map(entry => this.#decode(entry))
     // The program's callbacks may have appended.
     assertExpected(index, log.lastIndex)

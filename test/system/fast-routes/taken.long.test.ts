@@ -13,8 +13,8 @@ import { follow } from '../../../src/file-log/follow.js'
 import { BlockSource } from '../../../src/file-log/reading/block-source.js'
 import { Slices } from '../../../src/file-log/reading/slices.js'
 import { json, lines, text } from '../../../src/index.js'
+import { Admission } from '../../../src/log/writing/admission.js'
 import { CommitBuilder } from '../../../src/log/writing/commit-builder.js'
-import { LogWriter } from '../../../src/log/writing/log-writer.js'
 import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { directory, openLog } from '../../helpers/open-log.js'
@@ -77,7 +77,7 @@ test('a service with uploads, two consumers and two feeds takes the fast routes'
 test.each([undefined, 100, LINE.length])('an import parses no line, with maxLineBytes %s', async maxLineBytes => {
   await using wal = await openLog(undefined, { encoding: json() })
   const parses = countParses()
-  const admit = vi.spyOn(LogWriter.prototype, 'acceptEncoded')
+  const admit = vi.spyOn(Admission.prototype, 'acceptEncoded')
   await pipeline([BODY], wal.writable({ input: 'lines', producer: { id: 'file' }, maxLineBytes }))
   expect([wal.lastIndex, parses()]).toEqual([COUNT, 0])
   expect(admit).toHaveBeenCalledOnce()
@@ -85,7 +85,7 @@ test.each([undefined, 100, LINE.length])('an import parses no line, with maxLine
 
 test('an import with a schema and onInvalid checks its producer once for a chunk', async () => {
   await using wal = await openLog(undefined, { encoding: json({ schema: countingSchema().schema }) })
-  const admit = vi.spyOn(LogWriter.prototype, 'acceptEncoded')
+  const admit = vi.spyOn(Admission.prototype, 'acceptEncoded')
   await pipeline([BODY], wal.writable({ input: 'lines', producer: { id: 'file' }, onInvalid() {} }))
   expect(wal.lastIndex).toBe(COUNT)
   expect(admit).toHaveBeenCalledOnce()
