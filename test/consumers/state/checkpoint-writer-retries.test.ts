@@ -1,12 +1,12 @@
 import { describe, expect, it, onTestFinished } from 'vitest'
-import { readCheckpoint } from '../../src/checkpoints/checkpoint-file.js'
-import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
-import { health, type WalConsumer } from '../../src/index.js'
-import { deferred } from '../../src/util/waiters.js'
-import { fakeLogger } from '../helpers/fake-logger.js'
-import { ManualClock } from '../helpers/manual-clock.js'
-import { openLog } from '../helpers/open-log.js'
-import { turns, until, walError } from '../helpers/waiting.js'
+import { readCheckpoint } from '../../../src/checkpoints/checkpoint-file.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { health, type WalConsumer } from '../../../src/index.js'
+import { deferred } from '../../../src/util/waiters.js'
+import { fakeLogger } from '../../helpers/fake-logger.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { openLog } from '../../helpers/open-log.js'
+import { turns, until, walError } from '../../helpers/waiting.js'
 
 describe.each(['EIO', 'ENOSPC'] as const)('an idle run whose checkpoint write has failed with %s', error => {
   async function setUp() {

@@ -1,10 +1,10 @@
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { WalError } from '../../src/core/errors.js'
-import { History } from '../../src/core/history.js'
-import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
-import { health, openWal, type Wal, type WalConsumer } from '../../src/index.js'
-import { fill, open, runUntil } from '../helpers/consumers/logs.js'
-import { turns, walError } from '../helpers/waiting.js'
+import { WalError } from '../../../src/core/errors.js'
+import { History } from '../../../src/core/history.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import { health, openWal, type Wal, type WalConsumer } from '../../../src/index.js'
+import { fill, open, runUntil } from '../../helpers/consumers/logs.js'
+import { turns, walError } from '../../helpers/waiting.js'
 
 it('rejects the run with WAL_IO if neither the checkpoint nor its directory can be read', async () => {
   const fileSystem = new SimulatedFileSystem()

@@ -1,8 +1,8 @@
 import { expect, it } from 'vitest'
-import { WriteQueue } from '../../src/consumers/state/write-queue.js'
-import { deferred } from '../../src/util/waiters.js'
-import { ManualClock } from '../helpers/manual-clock.js'
-import { turns } from '../helpers/waiting.js'
+import { WriteQueue } from '../../../src/consumers/state/write-queue.js'
+import { deferred } from '../../../src/util/waiters.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { turns } from '../../helpers/waiting.js'
 
 function setUp(intervalMs: number) {
   const clock = new ManualClock()

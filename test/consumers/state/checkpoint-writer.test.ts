@@ -1,25 +1,14 @@
-import { describe, expect, test } from 'vitest'
-import { type CheckpointConfig, openCheckpoint } from '../../src/consumers/state/checkpoint-parts.js'
-import type { RemoteCheckpointStore } from '../../src/core/backend/checkpoint-store.js'
-import { SUPPORTS_ALL } from '../../src/core/capabilities.js'
-import { WalError } from '../../src/core/errors.js'
-import { positionAt } from '../../src/core/position.js'
-import { ManualClock } from '../helpers/manual-clock.js'
-
-const epochs = [{ counter: 1, id: 'ab'.repeat(8), startIndex: 1 }]
-const at = (index: number) => positionAt(index, epochs)
-const turns = async () => {
-  for (let i = 0; i < 5; i++) await new Promise(setImmediate)
-}
+import { describe, expect, test, vi } from 'vitest'
+import type { RemoteCheckpointStore } from '../../../src/core/backend/checkpoint-store.js'
+import { WalError } from '../../../src/core/errors.js'
+import { at, openParts, storeAt } from '../../helpers/consumers/checkpoint-parts.js'
+import { turns } from '../../helpers/waiting.js'
 
 /** A checkpoint whose writes stay pending until `completeWrite()`. */
 function setup(overrides: Partial<RemoteCheckpointStore> = {}, isHandedOver = false) {
-  const clock = new ManualClock()
   const stored: number[] = []
   const waiting: (() => void)[] = []
-  const store: CheckpointConfig['store'] = {
-    locate: name => name,
-    load: () => ({ kind: 'missing' }),
+  const store = storeAt(undefined, {
     store: (_name, { position }) =>
       new Promise(resolve => {
         waiting.push(() => {
@@ -27,28 +16,9 @@ function setup(overrides: Partial<RemoteCheckpointStore> = {}, isHandedOver = fa
           resolve()
         })
       }),
-    remove: async () => undefined,
-    list: () => [],
-    release: async () => undefined,
     ...overrides,
-  }
-  const { checkpoint, queue, writer } = openCheckpoint({
-    log: {
-      supports: SUPPORTS_ALL,
-      durable: async () => undefined,
-      durableIndex: 9,
-      lastIndex: 9,
-    } as unknown as CheckpointConfig['log'],
-    history: { logId: 'log', epochs } as unknown as CheckpointConfig['history'],
-    store,
-    name: 'view',
-    clock,
-    isUncommitted: () => false,
-    isHandedOver: () => isHandedOver,
-    onChange: () => undefined,
-    onStored: () => undefined,
   })
-  queue.schedule = { intervalMs: () => 100, keepAlive: () => false }
+  const { checkpoint, writer, clock } = openParts(store, { isHandedOver })
   const completeWrite = async () => {
     await turns()
     waiting.shift()?.()
@@ -108,5 +78,22 @@ describe('Checkpoint', () => {
     expect(clock.delays()).toEqual([1000])
     await expect(writer.close()).rejects.toThrow('no answer')
     expect(clock.delays()).toEqual([])
+  })
+})
+
+describe.each([
+  ["the log's own store", false],
+  ['a directory', true],
+])('after a failed close() in %s', (_, isHandedOver) => {
+  test('keeps the position, and tries once more when the log closes', async () => {
+    const store = storeAt(4)
+    const { checkpoint, writer } = openParts(store, { isHandedOver })
+    vi.spyOn(store, 'store').mockRejectedValueOnce(new WalError('WAL_IO', 'no answer'))
+    checkpoint.advance(at(6))
+    await expect(writer.close()).rejects.toThrow('no answer')
+    expect(store.load('view')).toMatchObject({ position: at(4) })
+
+    await writer.end()
+    expect(store.load('view')).toMatchObject({ position: at(6) })
   })
 })
