@@ -12,7 +12,7 @@ export interface LogRetention {
   lowestHold(): Promise<LowestHold | undefined>
   /** The holds that retention honors, or all in a log without retention. It leaves out those of write streams. */
   effectiveHolds(): RetentionHold[]
-  /** The same, after the holders that need an entry up to `index` had a moment to store their progress. */
+  /** The same, after the holds that need an entry up to `index` had a moment to store their progress. */
   settledHolds(index: number): Promise<RetentionHold[]>
   /** Set if other processes can hold entries. Brings effectiveHolds() up to date with their checkpoints or marks. */
   refreshHolds?: () => Promise<void>
@@ -22,7 +22,7 @@ export interface LogRetention {
 
 /** A reader that retention waits for. */
 export interface RetentionHold {
-  /** The name under which errors and events report the holder. */
+  /** The name under which errors and events report the hold. */
   readonly name: string
   readonly kind: HoldKind
   /** Set if the hold stands in for a consumer that is listed in `retention.holdForConsumers` but has no checkpoint. */
@@ -35,13 +35,13 @@ export interface RetentionHold {
   neededFrom?(): number
   /** The first index that a consumer has yet to process. Unlike heldFrom(), it counts progress that is not stored yet. */
   pendingFrom?(): number
-  /** Whether the holder is at work in this process, so that it can be expected to advance. Only affects logging. */
+  /** Whether the hold is at work in this process, so that it can be expected to advance. Only affects logging. */
   isRunning?(): boolean
   /** Whether the consumer has had a handle since the log was opened. Only affects logging. */
   wasOpened?(): boolean
   /** Called when a write lacks space. Stores progress that has been made, so that the hold can advance. */
   flush?(): Promise<void> | void
-  /** Makes a holder that lets entries collect take those up to `index` now. Resolves when it has, or has stopped. */
+  /** Makes a hold that lets entries collect take those up to `index` now. Resolves when it has, or has stopped. */
   hurry?(index: number): Promise<void> | undefined
   /** The checkpoint on which heldFrom() rests. Nothing may be deleted on its word while it needs a sync. */
   readonly checkpoint?: { readonly needsSync: boolean; sync(): Promise<void> }

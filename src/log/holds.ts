@@ -8,10 +8,10 @@ import type { Clock } from '../util/clock.js'
 import type { EventPublisher } from './event-publisher.js'
 
 /** What keeps retention from freeing space, for the error of a paused log. */
-export interface Holders {
+export interface BlockingHolds {
   /** See `WalError.heldBy`. */
   heldBy: string[]
-  /** Sentences that name the holders and say what to do. Each starts with a space, so it can be added to a message. */
+  /** Sentences that name the holds and say what to do. Each starts with a space, so it can be added to a message. */
   advice: string
 }
 
@@ -19,9 +19,9 @@ const STOPPED_SHIPPER_ADVICE =
   'Those entries are not archived. Start that shipper. If its archive is retired, or has another owner since a failover, see walrus-wal/docs/reference/archive.md#the-retention-hold'
 const FULL_LOG_RUNBOOK = 'walrus-wal/docs/operations/runbook.md#the-log-has-reached-maxbytes'
 
-type Holder = Pick<RetentionHold, 'name' | 'kind' | 'lacksCheckpoint'>
+type NamedHold = Pick<RetentionHold, 'name' | 'kind' | 'lacksCheckpoint'>
 
-export function holderName({ name, kind }: Holder): string {
+export function holdLabel({ name, kind }: NamedHold): string {
   switch (kind) {
     case 'consumer':
       return `consumer '${name}'`
@@ -36,16 +36,16 @@ export function holderName({ name, kind }: Holder): string {
   }
 }
 
-/** A holder that is neither a consumer nor a shipper, such as a backup. */
-export interface OtherHolder {
+/** A hold that belongs to neither a consumer nor a shipper, such as a backup. */
+export interface OtherHold {
   name: string
   /** Sentences that say what to do about it. */
   step: string
 }
 
 /** The advice suggests no call that deletes. A long message is shortened in the middle, which could drop the condition. */
-export function describeHolders(holds: readonly Holder[], others: readonly OtherHolder[] = []): Holders {
-  const heldBy = [...new Set([...holds.map(holderName), ...others.map(({ name }) => name)])]
+export function describeHolds(holds: readonly NamedHold[], others: readonly OtherHold[] = []): BlockingHolds {
+  const heldBy = [...new Set([...holds.map(holdLabel), ...others.map(({ name }) => name)])]
   if (heldBy.length === 0) return { heldBy, advice: '' }
   const unstarted = holds.flatMap(({ name, lacksCheckpoint }) =>
     lacksCheckpoint ? ` '${name}' has no checkpoint. Remove a retired reader from retention.holdForConsumers.` : [],
@@ -56,22 +56,22 @@ export function describeHolders(holds: readonly Holder[], others: readonly Other
   return { heldBy, advice }
 }
 
-/** The first index whose deletion is a loss for this holder. */
+/** The first index whose deletion is a loss for this hold. */
 export function neededFrom(hold: RetentionHold): number {
   return hold.neededFrom?.() ?? hold.heldFrom() ?? Infinity
 }
 
 /** The refusal of a truncateBefore() that would pass the holds of these views. */
-export function unsavedEntriesError(log: string, index: number, views: readonly Holder[]): WalError {
-  const { heldBy } = describeHolders(views)
+export function unsavedEntriesError(log: string, index: number, views: readonly NamedHold[]): WalError {
+  const { heldBy } = describeHolds(views)
   const view = viewOfHold(views[0]!.name)!
   const message = `truncateBefore(${index}) removed nothing from ${log}, because some of those entries are in no snapshot of ${heldBy.join(' and ')}. Pass { keepHeld: true } to delete only what has been saved. Or subscribe to the view of scanLog(), and await waitForProcessed('${view}', ${index - 1}) first. ${retiringAdvice(view)}`
   return new WalError('WAL_UNSUPPORTED', message, { index, heldBy })
 }
 
 /** The refusal of a truncateBefore() that would pass the holds of these consumers and shippers. */
-export function unprocessedEntriesError(log: string, index: number, holds: readonly Holder[]): WalError {
-  const { heldBy } = describeHolders(holds)
+export function unprocessedEntriesError(log: string, index: number, holds: readonly NamedHold[]): WalError {
+  const { heldBy } = describeHolds(holds)
   const message = `truncateBefore(${index}) removed nothing from ${log}, because some of those entries are still needed by ${heldBy.join(' and ')}. Pass { keepHeld: true } to delete only what nobody needs, or await waitForProcessed() or the shipper's flush() first. Only if a reader will never run again, pass its name to deleteConsumer(). Only to drop that backlog for good, pass { keepHeld: false }.`
   return new WalError('WAL_UNSUPPORTED', message, { index, heldBy })
 }
@@ -90,7 +90,7 @@ export function lowestHold(
   return lowest
 }
 
-/** A holder counts as advancing for this long after it has moved. A paused log looks at it at least every 5 s. */
+/** A hold counts as advancing for this long after it has moved. A paused log looks at it at least every 5 s. */
 const ADVANCING_MS = 10_000
 
 const DELAYED = 'retention is delayed by a lagging consumer'
@@ -105,7 +105,7 @@ export class RetentionReports {
   readonly #logFields: object
   readonly #clock: Clock
   readonly #listed: readonly string[]
-  /** The names of the holders whose last report was no warning. */
+  /** The names of the holds whose last report was no warning. */
   readonly #unwarned = new Set<string>()
   #neededFrom = Infinity
   #advancedAt = -Infinity
@@ -126,23 +126,23 @@ export class RetentionReports {
   }
 
   /**
-   * Records the first index that the slowest holder needs, or Infinity if there is none. `isBehind` says that retention
+   * Records the first index that the slowest hold needs, or Infinity if there is none. `isBehind` says that retention
    * could have to wait for it.
    */
-  observeHolders(neededFrom: number, isBehind: boolean): void {
+  observeHolds(neededFrom: number, isBehind: boolean): void {
     if (neededFrom > this.#neededFrom) this.#advancedAt = this.#clock.monotonic()
     this.#neededFrom = neededFrom
     if (isBehind) this.#behindSince ??= this.#clock.monotonic()
     else this.#behindSince = undefined
   }
 
-  /** After a start or an idle period, even a healthy holder has not had the time to advance. */
+  /** After a start or an idle period, even a healthy hold has not had the time to advance. */
   get isLagRecent(): boolean {
     return this.#behindSince !== undefined && this.#clock.monotonic() - this.#behindSince < ADVANCING_MS
   }
 
   /** While this is true, waiting at `retention.maxBytes` is ordinary backpressure, which needs nobody's attention. */
-  get isHolderAdvancing(): boolean {
+  get isHoldAdvancing(): boolean {
     return this.#clock.monotonic() - this.#advancedAt < ADVANCING_MS
   }
 
@@ -156,7 +156,7 @@ export class RetentionReports {
     hold.onHeld?.({ heldBytes, maxBytes })
   }
 
-  /** For a hold that has not grown. Warns once if its last report was routine, and its holder has stalled since. */
+  /** For a hold that has not grown. Warns once if its last report was routine, and it has stalled since. */
   stillHeld(hold: ReportedHold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
     if (this.#unwarned.has(hold.name) && !this.#isRoutine(hold)) this.#logHeld(hold, heldBytes, maxBytes, onlyPauses)
   }
@@ -177,7 +177,7 @@ export class RetentionReports {
   }
 
   #isRoutine(hold: ReportedHold): boolean {
-    return this.isHolderAdvancing || (this.isLagRecent && this.isExpected(hold))
+    return this.isHoldAdvancing || (this.isLagRecent && this.isExpected(hold))
   }
 
   #logHeld(hold: ReportedHold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
