@@ -1,4 +1,5 @@
-import { closingQuote, isObject } from '../../core/depth.js'
+import { isObject } from '../../util/plain-object.js'
+import { closingQuote } from '../../core/depth.js'
 
 const QUOTE = 0x22
 const SPACE = 0x20
