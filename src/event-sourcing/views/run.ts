@@ -28,6 +28,8 @@ type Output<State> = Subscriber<StateAt<State> | undefined>
  *
  * Invariant: subscribers and the saves of step 4 get only what `Fold.catchUp()` has returned, and only until that is called
  * again.
+ *
+ * It is not built on consume(), which would have to save the whole state after each chunk. A rebuild needs only two saves.
  */
 export class ScanRun<T, State> {
   readonly #wal: WalBase<T>
@@ -95,6 +97,7 @@ export class ScanRun<T, State> {
     const first = await fold.catchUp()
 
     this.#stopped.signal.throwIfAborted()
+    // Even a lone query saves its new entries, because a query is a program's only way to ask for a save.
     const mayPostpone = this.#view.mayStartUnsaved
     if (!isReplica && !this.#storage.isSavedAt(first.index)) await this.#storage.save(first, { mayPostpone })
 
