@@ -1,5 +1,5 @@
-import { isObject } from '../../util/plain-object.js'
 import { closingQuote } from '../../core/depth.js'
+import { isObject } from '../../util/plain-object.js'
 
 const QUOTE = 0x22
 const SPACE = 0x20

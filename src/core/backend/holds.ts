@@ -35,13 +35,13 @@ export interface RetentionHold {
   neededFrom?(): number
   /** The first index that a consumer has yet to process. Unlike heldFrom(), it counts progress that is not stored yet. */
   pendingFrom?(): number
-  /** Whether the hold is at work in this process, so that it can be expected to advance. Only affects logging. */
+  /** Whether its reader is at work in this process, so that it can be expected to advance. Only affects logging. */
   isRunning?(): boolean
   /** Whether the consumer has had a handle since the log was opened. Only affects logging. */
   wasOpened?(): boolean
   /** Called when a write lacks space. Stores progress that has been made, so that the hold can advance. */
   flush?(): Promise<void> | void
-  /** Makes a hold that lets entries collect take those up to `index` now. Resolves when it has, or has stopped. */
+  /** Makes a reader that lets entries collect take those up to `index` now. Resolves when it has, or has stopped. */
   hurry?(index: number): Promise<void> | undefined
   /** The checkpoint on which heldFrom() rests. Nothing may be deleted on its word while it needs a sync. */
   readonly checkpoint?: { readonly needsSync: boolean; sync(): Promise<void> }
