@@ -7,7 +7,7 @@
 import { basename } from 'node:path'
 import { settlesWithin, systemClock } from '../util/clock.js'
 import { sleep } from '../util/timers.js'
-import type { FileSystem } from './types.js'
+import type { FileSystem } from '../core/backend/file-system.js'
 
 /** How long a refused rename is retried. */
 export const RENAME_PATIENCE_MS = 5000

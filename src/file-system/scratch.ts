@@ -5,7 +5,7 @@
 import { WalError } from '../core/errors.js'
 import { succeeds } from '../util/promises.js'
 import { SCRATCH_NAME } from './root.js'
-import type { FileSystem } from './types.js'
+import type { FileSystem } from '../core/backend/file-system.js'
 
 /** Creates `path`, and resolves to the directory to work in. */
 export async function createScratch(fs: FileSystem, path: string): Promise<string> {

@@ -1,5 +1,5 @@
 import type { Epoch, Format } from '../codec/record/format.js'
-import type { FileSystem } from '../file-system/types.js'
+import type { FileSystem } from '../core/backend/file-system.js'
 import { mergeEpochs } from '../segments/model/epoch.js'
 import { readEpochs } from '../segments/reading/epoch-records.js'
 import { maximum, minimum } from '../util/arrays.js'

@@ -1,5 +1,5 @@
 import { viewHoldName } from '../../core/hold-kind.js'
-import type { FileSystem } from '../../file-system/types.js'
+import type { FileSystem } from '../../core/backend/file-system.js'
 import { SNAPSHOTS_NAME } from '../../segments/model/name.js'
 import { checkSnapshot, type SnapshotMetadata } from '../../segments/snapshots/snapshot-file.js'
 import { fitOf, type LogExtent } from '../../segments/snapshots/snapshot-fit.js'

@@ -1,5 +1,5 @@
 import type { Format } from '../../codec/record/format.js'
-import type { File } from '../../file-system/types.js'
+import type { File } from '../../core/backend/file-system.js'
 import { findSegment, type Segment } from '../../segments/model/segment.js'
 import { findIntactRuns, type IntactRun } from '../../segments/reading/audit.js'
 import type { ScanFailure } from '../../segments/reading/scan.js'

@@ -4,7 +4,7 @@ import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { nodeFileSystem } from '../../../src/file-system/node.js'
-import type { File, FileSystem, OpenMode } from '../../../src/file-system/types.js'
+import type { File, FileSystem, OpenMode } from '../../../src/core/backend/file-system.js'
 import { IS_LINUX, IS_WINDOWS } from '../../helpers/platform.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 

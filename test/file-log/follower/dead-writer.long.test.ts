@@ -7,7 +7,7 @@ import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.j
 import { follow } from '../../../src/file-log/follow.js'
 import { hostName } from '../../../src/file-system/node/this-machine.js'
 import { nodeFileSystem } from '../../../src/file-system/node.js'
-import type { FileSystem } from '../../../src/file-system/types.js'
+import type { FileSystem } from '../../../src/core/backend/file-system.js'
 import { followWal, type Logger, type Wal, type WalOptions } from '../../../src/index.js'
 import { systemClock } from '../../../src/util/clock.js'
 import { expectToolsAgreeAfterEach } from '../../helpers/agreement.js'

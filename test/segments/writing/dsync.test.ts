@@ -3,7 +3,7 @@ import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.j
 import type { SimulatedOperation } from '../../../src/extensions/testing/simulation/operation.js'
 import { mountSupportsDsync } from '../../../src/file-system/node/mount-type.js'
 import { mountAt } from '../../../src/file-system/node/mounts.js'
-import type { FileSystem } from '../../../src/file-system/types.js'
+import type { FileSystem } from '../../../src/core/backend/file-system.js'
 import { withOverrides } from '../../../src/util/overrides.js'
 import { type BytesWal, type LogOptions, openBytes } from '../../helpers/open-log.js'
 import { until } from '../../helpers/waiting.js'

@@ -4,7 +4,7 @@ import { basename, join } from 'node:path'
 import { reasonOf, WalError } from '../../../core/errors.js'
 import { standInFile } from '../../../file-system/stand-in-file.js'
 import { readFullySync, writeFully } from '../../../file-system/transfer.js'
-import type { File, FileSystem } from '../../../file-system/types.js'
+import type { File, FileSystem } from '../../../core/backend/file-system.js'
 import { withOverrides } from '../../../util/overrides.js'
 import { withClosing } from '../../../util/promises.js'
 
