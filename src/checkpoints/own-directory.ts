@@ -1,6 +1,6 @@
 import type { CheckpointRecord, StoredCheckpoint } from '../core/backend/checkpoint-store.js'
-import { WalError } from '../core/errors.js'
 import type { FileSystem } from '../core/backend/file-system.js'
+import { WalError } from '../core/errors.js'
 import { succeeds } from '../util/promises.js'
 import { CheckpointDirectory } from './checkpoint-directory.js'
 import { readCheckpoint } from './checkpoint-file.js'

@@ -1,5 +1,5 @@
-import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import type { FileSystem } from '../core/backend/file-system.js'
+import { TwoSlotFile } from '../file-system/two-slot-file.js'
 import { CLOCK_NAME } from '../segments/model/name.js'
 import { closingOnError } from '../util/promises.js'
 

@@ -1,6 +1,6 @@
 import type { Format } from '../codec/record/format.js'
-import type { Logger } from '../core/types/opening.js'
 import type { FileSystem } from '../core/backend/file-system.js'
+import type { Logger } from '../core/types/opening.js'
 import type { DurableState } from '../segments/follower/durable-state.js'
 import { type CommitsEnd, findUnpublished } from '../segments/follower/unpublished.js'
 import { LOCK_NAME } from '../segments/model/name.js'

@@ -1,5 +1,5 @@
-import { isMissing } from './errno.js'
 import type { FileSystem } from '../core/backend/file-system.js'
+import { isMissing } from './errno.js'
 
 /** Unlinks `path`. Resolves to false if it did not exist. */
 export async function removeIfExists(fs: FileSystem, path: string): Promise<boolean> {

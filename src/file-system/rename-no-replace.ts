@@ -1,7 +1,7 @@
 import { dirname } from 'node:path'
+import type { FileSystem } from '../core/backend/file-system.js'
 import { errnoOf } from './errno.js'
 import { isHeldOpen, renameFile } from './rename.js'
-import type { FileSystem } from '../core/backend/file-system.js'
 
 /**
  * Errors that mean hard links are unavailable: EPERM, EACCES, EXDEV, EMLINK, ENOSYS and ENOTSUP (Linux and macOS). On

@@ -5,9 +5,9 @@
  * file-log/reading/segment-files.ts), and antivirus programs hold a new file only briefly, so a refusal is retried.
  */
 import { basename } from 'node:path'
+import type { FileSystem } from '../core/backend/file-system.js'
 import { settlesWithin, systemClock } from '../util/clock.js'
 import { sleep } from '../util/timers.js'
-import type { FileSystem } from '../core/backend/file-system.js'
 
 /** How long a refused rename is retried. */
 export const RENAME_PATIENCE_MS = 5000

@@ -2,10 +2,11 @@
  * Whoever can write the folder of a temporary directory can give its name to any other directory there. So the name proves
  * nothing, and all work happens one level below, in SCRATCH_NAME. Nothing else is ever deleted with its contents.
  */
+
+import type { FileSystem } from '../core/backend/file-system.js'
 import { WalError } from '../core/errors.js'
 import { succeeds } from '../util/promises.js'
 import { SCRATCH_NAME } from './root.js'
-import type { FileSystem } from '../core/backend/file-system.js'
 
 /** Creates `path`, and resolves to the directory to work in. */
 export async function createScratch(fs: FileSystem, path: string): Promise<string> {

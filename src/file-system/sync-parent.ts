@@ -1,8 +1,8 @@
 import { dirname } from 'node:path'
+import type { FileSystem } from '../core/backend/file-system.js'
 import { withoutOverrides } from '../util/overrides.js'
 import { succeeds } from '../util/promises.js'
 import { prepareDirectorySync, syncDirectory } from './sync-directory.js'
-import type { FileSystem } from '../core/backend/file-system.js'
 
 /**
  * Makes the entry for `directory` durable by syncing its parent. Errors are ignored if `directory` is a mount point:

@@ -1,5 +1,5 @@
-import { removeIfExists } from './remove-file.js'
 import type { File, FileSystem } from '../core/backend/file-system.js'
+import { removeIfExists } from './remove-file.js'
 
 const MAX_ATTEMPTS = 100
 

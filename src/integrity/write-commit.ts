@@ -1,9 +1,9 @@
 import { allocateMemory } from '../codec/bytes/memory.js'
 import { FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION, type Format } from '../codec/record/format.js'
 import { attributeFlags, storedAttributes, storedPayload } from '../codec/record/stored-payload.js'
+import type { File } from '../core/backend/file-system.js'
 import type { CompleteEntry } from '../core/keys.js'
 import { writeFully } from '../file-system/transfer.js'
-import type { File } from '../core/backend/file-system.js'
 import { endAfter } from '../segments/model/ends.js'
 import type { SegmentEnd } from '../segments/model/segment.js'
 

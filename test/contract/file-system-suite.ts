@@ -1,7 +1,7 @@
 import { normalize } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
-import { lockOwnerText, readLockOwner } from '../../src/file-system/lock/record.js'
 import type { File, FileSystem } from '../../src/core/backend/file-system.js'
+import { lockOwnerText, readLockOwner } from '../../src/file-system/lock/record.js'
 import { IS_WINDOWS, posixError } from '../helpers/platform.js'
 
 /** WebAssembly memory is the only page-aligned allocation in Node. @types/node does not declare it. */

@@ -1,6 +1,6 @@
 import { describe, expect, it, vi } from 'vitest'
-import { DiskUsage } from '../../src/file-log/disk-usage.js'
 import type { FileSystem } from '../../src/core/backend/file-system.js'
+import { DiskUsage } from '../../src/file-log/disk-usage.js'
 import type { Segment } from '../../src/segments/model/segment.js'
 
 const MAX_BYTES = 1 << 20

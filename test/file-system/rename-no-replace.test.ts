@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
+import type { FileSystem, Identity } from '../../src/core/backend/file-system.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { renameNoReplace } from '../../src/file-system/rename-no-replace.js'
-import type { FileSystem, Identity } from '../../src/core/backend/file-system.js'
 
 /** Simulates a FUSE mount that gives each hard link its own inode number, which a rename preserves. */
 function withSyntheticInodes(inner: SimulatedFileSystem): FileSystem {

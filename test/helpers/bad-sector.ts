@@ -1,7 +1,7 @@
 import { statSync } from 'node:fs'
 import { resolve } from 'node:path'
-import { nodeFileSystem } from '../../src/file-system/node.js'
 import type { File } from '../../src/core/backend/file-system.js'
+import { nodeFileSystem } from '../../src/file-system/node.js'
 import { withOverrides } from '../../src/util/overrides.js'
 
 export const BLOCK = 4096

@@ -1,9 +1,9 @@
-import { internalsOf, type WalInternals } from '../../core/internals.js'
+import { internalsOf, type WriterInternals } from '../../core/internals.js'
 import type { Wal } from '../../core/types/log.js'
 import { checkArgument } from '../../core/validate.js'
 
 /** The log that commands run on, with the internals that they need. */
-export interface Writer<Out, In = Out> extends Pick<WalInternals, 'log' | 'logger'> {
+export interface Writer<Out, In = Out> extends Pick<WriterInternals<Out, In>, 'log' | 'logger'> {
   readonly wal: Wal<Out, In>
 }
 

@@ -62,7 +62,7 @@ export class Fold<T, State> {
     signal: AbortSignal,
   ) {
     signal.throwIfAborted()
-    this.#log = internalsOf(wal)!.log as ReadableLog<T>
+    this.#log = internalsOf(wal)!.log
     // tail() hides empty chunks, so a view would never reach the end of a log whose last entries are lost.
     this.#cursor = this.#log.cursor({
       from: start.index + 1,

@@ -1,4 +1,5 @@
 import { dirname } from 'node:path'
+import type { SnapshotMedium } from '../../core/backend/snapshot-medium.js'
 import { hasRetention, isJetStream } from '../../core/capabilities.js'
 import { WalError } from '../../core/errors.js'
 import { viewsOfHolds } from '../../core/hold-kind.js'
@@ -8,10 +9,9 @@ import type { WalBase } from '../../core/types/log.js'
 import { CONSUMER_NAME } from '../../core/validate.js'
 import { VIEW_RECOVERY, VIEWS_GUIDE } from '../../core/view-advice.js'
 import { nodeFileSystem } from '../../file-system/node.js'
-import type { FileSystem } from '../../core/backend/file-system.js'
 import { findLastErased } from '../../log/reading/last-erased.js'
 import { canRebuildView, hasLostState } from '../../segments/snapshots/can-rebuild.js'
-import { type SnapshotMedium, snapshotFiles } from '../../segments/snapshots/snapshot-medium.js'
+import { snapshotFiles } from '../../segments/snapshots/snapshot-medium.js'
 import type { LoadResult } from '../snapshots/store.js'
 import { isClaimedForDeletion, type View } from './options.js'
 
@@ -29,8 +29,8 @@ export class RebuildCheck<T, State> {
     this.#view = view
     this.#hold = hold
     const { fileSystem = nodeFileSystem, snapshots } = internalsOf(wal)!
-    const inLog = view.directory === undefined ? (snapshots as SnapshotMedium | undefined) : undefined
-    this.#medium = inLog ?? snapshotFiles(fileSystem as FileSystem)
+    const inLog = view.directory === undefined ? snapshots : undefined
+    this.#medium = inLog ?? snapshotFiles(fileSystem)
   }
 
   async assertCanStart({ snapshot, hasOtherRevision }: LoadResult<State>): Promise<void> {

@@ -1,5 +1,5 @@
 import { concat, defer, EMPTY, from, ignoreElements, Observable, type Subscriber } from 'rxjs'
-import type { Log } from '../../core/backend/log.js'
+import type { LogBackend } from '../../core/backend/log.js'
 import { internalsOf } from '../../core/internals.js'
 import { isClosing } from '../../core/status.js'
 import type { Wal, WalBase } from '../../core/types/log.js'
@@ -179,7 +179,8 @@ function shareRuns<T, State>(wal: WalBase<T>, view: View<T, State>) {
       audience.stop!()
     }
   })
-  const updates = new Updates(log as unknown as Log<T, unknown>, view, {
+  // On a follower, update() rejects before it needs a writer.
+  const updates = new Updates(log as LogBackend<T, unknown>, view, {
     states: shared,
     latest: () => current?.latest,
     leaveRunning(subscription) {

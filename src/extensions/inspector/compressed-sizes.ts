@@ -1,5 +1,5 @@
-import type { SegmentInfo } from '../../core/types/reports.js'
 import type { FileSystem } from '../../core/backend/file-system.js'
+import type { SegmentInfo } from '../../core/types/reports.js'
 import { systemClock } from '../../util/clock.js'
 
 /** The page polls every second, and a log can have thousands of segments. */

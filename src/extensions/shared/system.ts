@@ -1,5 +1,5 @@
-import { connectLocal, directoryId, listenLocal } from '../../file-system/local-socket.js'
 import type { FileSystem } from '../../core/backend/file-system.js'
+import { connectLocal, directoryId, listenLocal } from '../../file-system/local-socket.js'
 
 /** All I/O of a shared log. Tests replace it, to run several processes in virtual time. */
 export interface OperatingSystem {

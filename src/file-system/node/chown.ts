@@ -1,5 +1,5 @@
-import { builtin } from '../../util/builtins.js'
 import type { FileAccess } from '../../core/backend/file-system.js'
+import { builtin } from '../../util/builtins.js'
 
 const nodeFs = builtin('fs')
 

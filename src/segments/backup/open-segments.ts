@@ -1,6 +1,6 @@
 import type { Format } from '../../codec/record/format.js'
-import { isMissing } from '../../file-system/errno.js'
 import type { File, FileSystem } from '../../core/backend/file-system.js'
+import { isMissing } from '../../file-system/errno.js'
 import { readCatalog, readSegmentFiles, readSegmentStart } from '../catalog/load.js'
 import type { Catalog } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'

@@ -1,7 +1,7 @@
+import type { FileSystem } from '../../core/backend/file-system.js'
 import { renameFile } from '../../file-system/rename.js'
 import { createTempFile } from '../../file-system/temp-file.js'
 import { writeFully } from '../../file-system/transfer.js'
-import type { FileSystem } from '../../core/backend/file-system.js'
 
 /**
  * Writes a file that can be rebuilt from the segments. The rename keeps concurrent readers from seeing a partial file.

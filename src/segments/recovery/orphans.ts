@@ -1,7 +1,7 @@
+import type { FileSystem } from '../../core/backend/file-system.js'
 import type { Logger } from '../../core/types/opening.js'
 import { removeIfExists } from '../../file-system/remove-file.js'
 import { syncDirectory } from '../../file-system/sync-directory.js'
-import type { FileSystem } from '../../core/backend/file-system.js'
 import { type Catalog, segmentNameForIndex, sidecarNames } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
 import type { OwnershipCheck } from '../writing/ownership.js'

@@ -1,14 +1,15 @@
 import { basename } from 'node:path'
+import type { File, FileSystem } from '../../core/backend/file-system.js'
+import type { SnapshotMetadata } from '../../core/backend/snapshot-medium.js'
 import { reasonOf } from '../../core/errors.js'
 import type { Finding } from '../../core/types/reports.js'
 import { isMissing } from '../../file-system/errno.js'
 import { syncDirectory } from '../../file-system/sync-directory.js'
 import { makeDirectory } from '../../file-system/sync-parent.js'
 import { writeFully } from '../../file-system/transfer.js'
-import type { File, FileSystem } from '../../core/backend/file-system.js'
 import { withClosing } from '../../util/promises.js'
 import { SNAPSHOTS_NAME } from '../model/name.js'
-import { checkSnapshot, type OnPiece, type SnapshotMetadata } from './snapshot-file.js'
+import { checkSnapshot, type OnPiece } from './snapshot-file.js'
 import { type ListedSnapshot, listSnapshotsSync, listViewsSync, viewDirectory } from './snapshot-folder.js'
 
 /** A view can prune a file between the listing and the open. Both calls block, so that this is rare. */

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
+import type { File } from '../../../src/core/backend/file-system.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { SimulatedOperation } from '../../../src/extensions/testing/simulation/operation.js'
-import type { File } from '../../../src/core/backend/file-system.js'
 
 const ZEROS = '\0\0\0\0'
 const BLOCK = 4096

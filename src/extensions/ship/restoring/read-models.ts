@@ -14,6 +14,7 @@
 
 import { basename, dirname, join } from 'node:path'
 import type { ConsumerPosition } from '../../../core/backend/checkpoint-store.js'
+import type { FileSystem } from '../../../core/backend/file-system.js'
 import { hasRetention } from '../../../core/capabilities.js'
 import { logClosed, WalError } from '../../../core/errors.js'
 import { internalsOf, type WalInternals } from '../../../core/internals.js'
@@ -28,7 +29,6 @@ import { ioError, withIoErrors } from '../../../file-system/io-error.js'
 import { effectiveUid } from '../../../file-system/node/chown.js'
 import { privilegedIfReal, SCRATCH_NAME } from '../../../file-system/root.js'
 import { createScratch, removeScratch } from '../../../file-system/scratch.js'
-import type { FileSystem } from '../../../core/backend/file-system.js'
 import { lockStaging, type StagingLock } from '../../../segments/backup/staging-lock.js'
 import { readManifest } from '../../../segments/catalog/load.js'
 import { onAbort } from '../../../util/abort.js'
@@ -158,7 +158,7 @@ class Recovery {
 
   constructor(wal: WalInternals, store: ArchiveStore, options: RecoveryOptions) {
     this.#wal = wal
-    this.#fs = privilegedIfReal(wal.fileSystem as FileSystem)
+    this.#fs = privilegedIfReal(wal.fileSystem!)
     this.#options = options
     this.#archive = new Archive(store, { ...options, clock: systemClock })
     this.#scratch = `${wal.log.name}.history.tmp`
@@ -418,7 +418,7 @@ class Recovery {
    */
   async #resolveScratch(): Promise<void> {
     const { log, history } = this.#wal
-    const logFs = this.#wal.fileSystem as FileSystem
+    const logFs = this.#wal.fileSystem!
     if (this.#fs === logFs) return
 
     const parent = await withIoErrors('resolving', log.name, () => logFs.realPath!(dirname(log.name)))
@@ -430,7 +430,7 @@ class Recovery {
   async #removeLeftovers(): Promise<void> {
     const paths = [this.#scratch, `${this.#scratch}.lock`]
     // Looking is harmless, so an ordinary start may follow any link that the log does.
-    const fs = this.#wal.fileSystem as FileSystem
+    const fs = this.#wal.fileSystem!
     const found = await withIoErrors('checking', this.#scratch, () => Promise.all(paths.map(path => fs.stat(path))))
     const lock = found.some(Boolean) ? await this.#lock() : undefined
     if (lock !== undefined) await this.#removeScratch().finally(() => lock.release())

@@ -1,6 +1,6 @@
 import { createHash } from 'node:crypto'
-import { readFully } from '../../../file-system/transfer.js'
 import type { File, FileSystem } from '../../../core/backend/file-system.js'
+import { readFully } from '../../../file-system/transfer.js'
 import { checkSnapshot, readStateOffset } from '../../../segments/snapshots/snapshot-file.js'
 import type { SnapshotRef } from '../archive/object.js'
 

@@ -1,10 +1,10 @@
 import { randomUUID } from 'node:crypto'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
+import type { File, FileSystem } from '../../../core/backend/file-system.js'
 import { reasonOf, WalError } from '../../../core/errors.js'
 import { standInFile } from '../../../file-system/stand-in-file.js'
 import { readFullySync, writeFully } from '../../../file-system/transfer.js'
-import type { File, FileSystem } from '../../../core/backend/file-system.js'
 import { withOverrides } from '../../../util/overrides.js'
 import { withClosing } from '../../../util/promises.js'
 
