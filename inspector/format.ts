@@ -1,16 +1,8 @@
+import { bytesText } from '../src/util/byte-size.js'
 import { preferences } from './preferences.js'
 
-const UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB']
-
 export function formatBytes(bytes: number | undefined): string {
-  if (bytes === undefined) return 'unknown'
-  let value = bytes
-  let unit = 0
-  while (value >= 1024 && unit < UNITS.length - 1) {
-    value /= 1024
-    unit++
-  }
-  return `${unit === 0 ? Math.round(value) : value.toFixed(1)} ${UNITS[unit]}`
+  return bytes === undefined ? 'unknown' : bytesText(bytes)
 }
 
 export function formatCount(count: number | undefined): string {

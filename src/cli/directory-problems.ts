@@ -7,8 +7,9 @@ import type { WalInspection } from '../extensions/admin/inspect.js'
 import { absolutePath } from '../file-system/absolute-path.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { examineLog } from '../integrity/examine.js'
+import { bytesText } from '../util/byte-size.js'
 import { needsRepair } from './findings.js'
-import { bytesText, plural } from './text.js'
+import { plural } from './text.js'
 
 /** A write that fails for lack of space is taken back, so a full disk can have some bytes free. */
 const FULL_BELOW_BYTES = 1 << 20

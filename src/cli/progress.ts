@@ -1,6 +1,6 @@
 import type { Progress } from '../core/types/reports.js'
+import { bytesText } from '../util/byte-size.js'
 import type { Context } from './run.js'
-import { bytesText } from './text.js'
 
 /** Runs `work` with a progress bar if the context shows progress. */
 export async function withProgress<R>(

@@ -1,20 +1,7 @@
 import { escapeControls } from '../util/printable.js'
 
-const UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB']
-
 export function linesText(lines: readonly string[]): string {
   return lines.map(line => `${escapeControls(line)}\n`).join('')
-}
-
-/** Formats 1536 as `1.5 KiB`. */
-export function bytesText(bytes: number): string {
-  let value = bytes
-  let unit = 0
-  while (value >= 1024 && unit < UNITS.length - 1) {
-    value /= 1024
-    unit++
-  }
-  return `${unit === 0 ? value : value.toFixed(1)} ${UNITS[unit]}`
 }
 
 export function timeText(timestamp: number | undefined): string {
