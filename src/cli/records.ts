@@ -3,12 +3,16 @@ import { text } from '../codec/encodings/encoding.js'
 import { findUnreadableNumber } from '../codec/encodings/rounded-number.js'
 import { isStructured } from '../codec/encodings/structured-names.js'
 import { isJsonTooDeep, refuseIfNew } from '../core/depth.js'
+import type { Remedies } from '../streams/line-splitter.js'
 import { encodingNamed } from './open.js'
 
 /** The default `maxEntryBytes`. Checked while reading, so that a bad length cannot exhaust memory. */
 const MAX_RECORD_BYTES = 16 << 20
 
-export const KEEP_DIGITS_FLAG = 'keep its digits with --lossy, although readers get the rounded number'
+export const COMMAND_REMEDIES: Remedies = {
+  keepDigits: 'keep its digits with --lossy, although readers get the rounded number',
+  raiseLineLimit: 'import it with a program that raises maxLineBytes',
+}
 
 /** Records are validated and stored unchanged. Only `structured` has to wrap them, as a string or a Buffer. */
 export function payloadConverter(
@@ -24,7 +28,7 @@ export function payloadConverter(
 
     const number = json && findUnreadableNumber(json, lossy)
     if (!number) return record
-    const remedy = lengthPrefixed && Number.isFinite(Number(number)) ? `, or ${KEEP_DIGITS_FLAG}` : ''
+    const remedy = lengthPrefixed && Number.isFinite(Number(number)) ? `, or ${COMMAND_REMEDIES.keepDigits}` : ''
     throw new Error(`The record contains ${number}, which would become ${Number(number)}. Quote it${remedy}`)
   }
 }
