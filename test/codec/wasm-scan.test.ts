@@ -97,8 +97,8 @@ describe('the WebAssembly scan', () => {
     )
   })
 
-  it('continues if a commit has more entries than one call can return', () => {
-    const count = wasmCodec!.slots.length * 2 + 17
+  it('has room for a commit that fills the staging buffer with empty entries', () => {
+    const count = Math.floor((wasmCodec!.stage.bytes.length - format.commitPrefixBytes) / 32)
     const bytes = buildCommit(new Array<number>(count).fill(0))
     expect(scan(bytes, bytes.length)).toMatchObject({ stop: { kind: 'end' }, state: { remaining: 0 } })
     expect(scan(bytes, bytes.length).found).toHaveLength(count)

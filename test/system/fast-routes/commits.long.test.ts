@@ -3,7 +3,14 @@ import fc from 'fast-check'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { BinaryFormat } from '../../../src/codec/binary/binary.js'
 import { crc32 } from '../../../src/codec/bytes/crc32.js'
-import { allocateMemory, EntryPositions, type Memory, startScan } from '../../../src/codec/bytes/memory.js'
+import {
+  allocateMemory,
+  EntryPositions,
+  emptyScanDetails,
+  type Memory,
+  type ScanState,
+  startScan,
+} from '../../../src/codec/bytes/memory.js'
 import { indexSeed } from '../../../src/codec/bytes/u64.js'
 import { wasmCodec } from '../../../src/codec/bytes/wasm.js'
 import { FLAG_ENDS_BATCH } from '../../../src/codec/record/format.js'
@@ -40,7 +47,7 @@ function build(commits: Commits) {
     const range = { firstIndex: index, count: entries.length }
     end += format.commitPrefixBytes
     for (const { length, flags } of entries) {
-      const fields = { index: index++, term: 0, timestamp: 1, flags, transactionId: undefined }
+      const fields = { index: index++, term: 0, timestamp: length, flags, transactionId: undefined }
       end = format.writeEntry(memory, end, fields, Buffer.alloc(length, 7))
     }
     previousCrc = format.frameCommit(memory, start, end, { ...framing, ...range }).crc
@@ -48,32 +55,46 @@ function build(commits: Commits) {
   return { memory, starts, end }
 }
 
-function scan(memory: Memory, length: number, limit: number, sizes: Partial<Sizes>) {
-  const at = { offset: START, limit: START + limit, index: FIRST_INDEX, previousCrc: 0 }
-  const state = startScan({ ...at, binding, maxEntryBytes: MAX_ENTRY_BYTES })
+interface Variant {
+  collectsDetails?: boolean
+  knowsPreviousCrc?: boolean
+}
+
+function scan(memory: Memory, length: number, limit: number, variant: Variant, sizes: Partial<Sizes> = {}) {
+  const { collectsDetails = false, knowsPreviousCrc = true } = variant
+  const at = { offset: START, limit: START + limit, index: FIRST_INDEX, previousCrc: knowsPreviousCrc ? 0 : undefined }
+  const commitEnds: unknown[] = []
+  const onCommitEnd = (state: ScanState) => void commitEnds.push(comparable(state))
+  const details = collectsDetails ? { ...emptyScanDetails(), onCommitEnd } : undefined
+  const state = startScan({ ...at, binding, maxEntryBytes: MAX_ENTRY_BYTES, details })
   const found = new EntryPositions()
   const restore = resize(sizes)
   try {
     const stop = format.scan({ ...memory, start: START, length }, state, found)
-    return { stop, state, slots: [...found.slots.subarray(0, found.count)] }
+    return { stop, state: comparable(state), commitEnds, slots: [...found.slots.subarray(0, found.count)] }
   } finally {
     restore()
   }
 }
 
+function comparable(state: ScanState) {
+  return structuredClone({ ...state, details: state.details && { ...state.details, onCommitEnd: undefined } })
+}
+
 /** Without a staging buffer, the scan runs in JavaScript. */
-function expectSame(memory: Memory, length: number, limit = length, sizes: Partial<Sizes> = {}) {
-  const result = scan(memory, length, limit, sizes)
-  expect(result).toEqual(scan(memory, length, limit, { stageBytes: 0 }))
+function expectSame(memory: Memory, length: number, limit = length, variant: Variant = {}) {
+  const result = scan(memory, length, limit, variant)
+  expect(result).toEqual(scan(memory, length, limit, variant, { stageBytes: 0 }))
   return result
 }
 
 test('a hundred small commits take one call', () => {
-  const spies = [vi.spyOn(wasmCodec!, 'scanCommits'), vi.spyOn(wasmCodec!, 'scan')]
-  onTestFinished(() => void vi.restoreAllMocks())
   const { memory, end } = build(Array(100).fill([plain]))
-  expect(expectSame(memory, end, end, { stageBytes: end, scanSlots: 100 }).slots).toHaveLength(100)
+  const spies = [vi.spyOn(wasmCodec!, 'scanCommits'), vi.spyOn(wasmCodec!, 'indexedCrc')]
+  onTestFinished(() => void vi.restoreAllMocks())
+  expect(scan(memory, end, end, {}, { stageBytes: end }).slots).toHaveLength(100)
   expect(spies.map(spy => spy.mock.calls.length)).toEqual([1, 0])
+  expectSame(memory, end)
 })
 
 test('the scans agree on records, open batches, unknown flags and long entries, wherever the window or the file ends', () => {
@@ -81,9 +102,10 @@ test('the scans agree on records, open batches, unknown flags and long entries, 
   const entry = fc.record({ length: fc.nat(MAX_ENTRY_BYTES + 1), flags })
   const commits = fc.array(fc.array(entry, { maxLength: 3 }), { minLength: 1 })
   const cut = fc.oneof(fc.constant(0), fc.nat(200))
-  const property = fc.property(commits, cut, cut, fc.integer({ min: 1, max: 30 }), (commits, a, b, scanSlots) => {
+  const variant = fc.record({ collectsDetails: fc.boolean(), knowsPreviousCrc: fc.boolean() })
+  const property = fc.property(commits, cut, cut, variant, (commits, a, b, variant) => {
     const { memory, end } = build(commits)
-    expectSame(memory, Math.max(0, end - a), Math.max(0, end - b), { scanSlots })
+    expectSame(memory, Math.max(0, end - a), Math.max(0, end - b), variant)
   })
   fc.assert(property, { numRuns: 1000 })
 })
@@ -94,7 +116,8 @@ test('both scans find every flipped bit', () => {
   const { memory, end } = build(three)
   for (let bit = 0; bit < 8 * end; bit++) {
     memory.bytes[bit >> 3]! ^= 1 << (bit & 7)
-    expect(expectSame(memory, end).stop.kind).toBe('bad')
+    for (const collectsDetails of [false, true])
+      expect(expectSame(memory, end, end, { collectsDetails }).stop.kind).toBe('bad')
     memory.bytes[bit >> 3]! ^= 1 << (bit & 7)
   }
 })
