@@ -11,10 +11,14 @@ export interface Outcome {
 }
 
 /** Runs a Node.js program, and kills it after the timeout. */
-export function runNode(args: readonly string[], options: { cwd: string; timeoutMs: number }): Promise<Outcome> {
-  const { cwd, timeoutMs } = options
+export function runNode(
+  args: readonly string[],
+  options: { cwd: string; timeoutMs: number; env?: NodeJS.ProcessEnv },
+): Promise<Outcome> {
+  const { cwd, timeoutMs, env } = options
   const child = spawn(process.execPath, args, {
     cwd,
+    env,
     timeout: timeoutMs,
     killSignal: 'SIGKILL',
     stdio: ['ignore', 'pipe', 'pipe'],
