@@ -11,7 +11,7 @@ export interface FaultKind {
   /** Hits every matching operation of a workload in turn, even in a run that samples the other faults. */
   isExhaustive?: boolean
   /** By default, the seed chooses. */
-  reaction?: (typeof REACTIONS)[number]
+  reaction?: (typeof REACTIONS)[number] | 'truncateWhenPaused'
 }
 
 const kinds =
@@ -68,10 +68,19 @@ const FULL_AT_CLOSE: FaultKind = {
   reaction: 'close',
 }
 
+/** Only segments find no space, so that truncateBefore() can finish while the log stays paused. */
+const FULL_AT_TRUNCATION: FaultKind = {
+  name: 'ENOSPC-beside-truncation',
+  fault: { ...FULL_AT_CLOSE.fault, sticky: true },
+  isExhaustive: true,
+  reaction: 'truncateWhenPaused',
+}
+
 export const FAULTS: readonly FaultKind[] = [
   ...BESIDE_CALLS,
   ...ONCE.flatMap(kind => [kind, permanent(kind)]),
   FULL_AT_CLOSE,
+  FULL_AT_TRUNCATION,
 ]
 
 /** Fails the nth matching operation of a workload. It keeps counting when a crash replaces the file system. */

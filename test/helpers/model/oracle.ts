@@ -107,8 +107,8 @@ export class Oracle {
   /** Number of changes that must survive a process kill. */
   #committed = 0
 
-  /** Whether firstIndex may advance without a recorded change, as it does with retention. */
-  headMayAdvance: boolean
+  /** How far firstIndex may advance without a recorded change. With retention, there is no limit. */
+  #headLimit: number
   #checkpoint: Checkpoint = { stored: 0, requested: 0 }
   /** Every entry ever accepted. Shared between copies of the oracle, and copied on write. */
   #known = new Set<string>()
@@ -123,7 +123,16 @@ export class Oracle {
 
   constructor(state: LogState, headMayAdvance = false) {
     this.#states = [state]
-    this.headMayAdvance = headMayAdvance
+    this.#headLimit = headMayAdvance ? Infinity : 0
+  }
+
+  get headMayAdvance(): boolean {
+    return this.#headLimit > 0
+  }
+
+  /** From now on, firstIndex may advance by any amount. */
+  releaseHead(): void {
+    this.#headLimit = Infinity
   }
 
   get hasTailTruncation(): boolean {
@@ -262,13 +271,22 @@ export class Oracle {
         firstIndex: before.firstIndex,
         entries: [...kept, ...this.#states[k]!.entries],
       }
-    this.headMayAdvance = true
+    this.#headLimit = Math.max(this.#headLimit, firstIndex)
   }
 
-  /** On a paused log, truncateBefore() overtakes the commits that wait for space. It then says nothing about them. */
-  truncateHeadEarly(index: number): void {
-    this.observe({ durableIndex: index - 1, committedIndex: index - 1 })
+  /**
+   * On a paused log, truncateBefore() overtakes the commits that wait for space. It then acknowledges only those that
+   * it has cut into. `before` is the state at the call.
+   */
+  truncateHeadEarly(index: number, before: LogState): void {
+    this.settle(this.#changeThatWrote(index - 1, before), { durable: true })
     this.#states = this.#states.map(state => apply(state, { kind: 'truncateBefore', index }))
+  }
+
+  /** A paused log may already have removed the committed part of each truncateBefore() that is still pending. */
+  allowPartialHeadTruncation(): void {
+    const { firstIndex } = this.current
+    if (firstIndex > this.#states[this.#committed]!.firstIndex) this.#headLimit = Math.max(this.#headLimit, firstIndex)
   }
 
   /** Marks the first `wanted` changes as committed, and optionally as durable. */
@@ -303,7 +321,8 @@ export class Oracle {
   }
 
   afterKill(): Oracle {
-    const copy = new Oracle(this.current, this.headMayAdvance)
+    const copy = new Oracle(this.current)
+    copy.#headLimit = this.#headLimit
     copy.#checkpoint = this.#checkpoint
     copy.#hasTailTruncation = this.#hasTailTruncation
     copy.#hasHeadTruncation = this.#hasHeadTruncation
@@ -321,7 +340,8 @@ export class Oracle {
   recover(found: LogState): void {
     const allowed = this.#states.slice(this.#committed)
     const isAllowed = (state: LogState) =>
-      isSame(this.headMayAdvance ? advanceHead(state, found.firstIndex) : state, found) && !hasWrongStub(state, found)
+      isSame(found.firstIndex <= this.#headLimit ? advanceHead(state, found.firstIndex) : state, found) &&
+      !hasWrongStub(state, found)
     const match = allowed.find(state => isAllowed(state) && describeProducers(state) === describeProducers(found))
     if (match === undefined) throw new Violation(explain(found, allowed))
     const revived = found.entries.find(entry => !entry.erased && this.#erased.has(identity(entry)))
@@ -334,8 +354,8 @@ export class Oracle {
     this.#durable = this.#committed = 0
   }
 
-  #changeThatWrote(index: number): number {
-    const entry = this.current.entries[index - this.current.firstIndex]
+  #changeThatWrote(index: number, { entries, firstIndex } = this.current): number {
+    const entry = entries[index - firstIndex]
     return (entry && this.#changeByEntry.get(entry)) ?? 0
   }
 }

@@ -55,7 +55,7 @@ export function replayLedger(path: string, state: LogState, headMayAdvance: bool
   let oracle = new Oracle(state, headMayAdvance)
   for (const record of records) {
     if ('recovered' in record) oracle = new Oracle(record.recovered, headMayAdvance)
-    else if ('headMayAdvance' in record) oracle.headMayAdvance = true
+    else if ('headMayAdvance' in record) oracle.releaseHead()
     else if (rejected.has(record.id)) continue
     else if ('change' in record) numbers.set(record.id, oracle.accept(record.change))
     else oracle.settle(numbers.get(record.id)!, { durable: false })
