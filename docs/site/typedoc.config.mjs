@@ -40,6 +40,10 @@ export default {
     'typescript',
     'yaml',
   ],
+  ignoredHighlightLanguages: ['crontab'],
+  externalSymbolLinkMappings: {
+    '@types/node': { 'Stream.pipe': 'https://nodejs.org/api/stream.html#readablepipedestination-options' },
+  },
   validation: {
     notExported: false,
   },
