@@ -1,6 +1,6 @@
-import type { ViewFailure, ViewHold } from '../core/internals.js'
+import type { OpenConsumer, ViewFailure, ViewHold } from '../core/internals.js'
 import { isClosing, isWorking } from '../core/status.js'
-import type { ConsumerOptions, WalConsumer } from '../core/types/consumers.js'
+import type { WalConsumer } from '../core/types/consumers.js'
 import { type ConsumerState, DEFAULT_STALL_TIMEOUT_MS } from './state/state.js'
 
 /**
@@ -10,17 +10,17 @@ import { type ConsumerState, DEFAULT_STALL_TIMEOUT_MS } from './state/state.js'
 export class ViewCheckpoint<T> implements ViewHold {
   readonly name: string
   readonly #state: ConsumerState<T>
-  readonly #open: (options: ConsumerOptions<T>) => WalConsumer<T>
-  /** It never counts as stalled, because a view that is only queried lags by design. It stays open, and so does `#state`. */
+  /** It stays open, so `#state` is never replaced. */
   readonly #consumer: WalConsumer<T>
-  /** A second handle, whose timeout overrides that. */
+  readonly #open: OpenConsumer<T>
+  /** A second handle, whose stall timeout overrides that of the first. */
   #watched: WalConsumer<T> | undefined
 
-  constructor(state: ConsumerState<T>, open: (options: ConsumerOptions<T>) => WalConsumer<T>) {
+  constructor(state: ConsumerState<T>, consumer: WalConsumer<T>, open: OpenConsumer<T>) {
     this.name = state.name
     this.#state = state
+    this.#consumer = consumer
     this.#open = open
-    this.#consumer = open({ stallTimeoutMs: Infinity })
   }
 
   get storedIndex(): number | undefined {
