@@ -1,9 +1,16 @@
 /*
- * Verifies whole, valid commits in WebAssembly, on a copy of the window. It reports no problem: whatever it stops at is
- * left to `BinaryFormat.scan()`, which alone handles records, parts of commits and corruption.
+ * Skips valid data in WebAssembly, on a copy of the window. It reports no problem: whatever it stops at is
+ * left to `BinaryFormat.scan()`, which alone handles records, incomplete batches and corruption.
  */
 import { sizes } from '../../core/tuning.js'
-import { type EntryPositions, type ScanState, trackTimestamp, type Window } from '../bytes/memory.js'
+import {
+  type EntryPositions,
+  FIRST_OF_COMMIT,
+  type ScanDetails,
+  type ScanState,
+  trackTimestamp,
+  type Window,
+} from '../bytes/memory.js'
 import { readU64 } from '../bytes/u64.js'
 import { wasmCodec } from '../bytes/wasm.js'
 import { COMMIT_HEADER_BYTES } from './commit.js'
@@ -32,17 +39,50 @@ export function skipValidCommits(window: Window, state: ScanState, found: EntryP
   }
 
   // Details are collected after each commit, so these go one at a time.
-  const { stage, slots, times, timeRange } = wasmCodec!
   while (state.offset + COMMIT_HEADER_BYTES <= available) {
     const { offset, index } = state
     const count = skipCommitsUpTo(Math.min(commitEndAt(window, offset), available), window, state, found, logSeed)
     if (count === 0) return
     details.commits.push({ offset, firstIndex: index })
-    timeRange(stage.address, count, slots.byteOffset)
-    trackTimestamp(details, times[0]!)
-    trackTimestamp(details, times[1]!)
+    trackTimestamps(details, count)
     details.onCommitEnd?.(state)
   }
+}
+
+/** Advances past the valid, whole batches of the current commit. A window can be smaller than a commit. */
+export function skipValidBatches(window: Window, state: ScanState, found: EntryPositions, logSeed: number): void {
+  const { stage, slots, lastBatch } = wasmCodec!
+  const { start } = window
+  const count = wasmCodec!.scanBatches(
+    stage.address + state.offset - start,
+    stage.address + Math.min(start + window.length, state.limit, state.commitEnd) - start,
+    stage.address,
+    logSeed,
+    state.index,
+    state.remaining,
+    state.maxEntryBytes,
+    state.bodyCrc,
+    slots.byteOffset,
+  )
+  if (count === 0) return
+  if (state.offset === state.commitOffset + COMMIT_HEADER_BYTES) slots[0]! |= FIRST_OF_COMMIT
+  found.pushAll(slots.subarray(0, count))
+  if (state.details !== undefined) trackTimestamps(state.details, count)
+
+  const { batch } = state
+  state.offset = batch.offset = start + lastBatch[0]!
+  state.bodyCrc = batch.bodyCrc = lastBatch[1]!
+  state.index = batch.index = state.index + count
+  state.remaining = batch.remaining = state.remaining - count
+  batch.found = found.count
+}
+
+/** Extends the timestamp range by the entries that were skipped last. */
+function trackTimestamps(details: ScanDetails, count: number): void {
+  const { stage, slots, times } = wasmCodec!
+  wasmCodec!.timeRange(stage.address, count, slots.byteOffset)
+  trackTimestamp(details, times[0]!)
+  trackTimestamp(details, times[1]!)
 }
 
 /** Returns the number of entries in the commits that it has passed. */

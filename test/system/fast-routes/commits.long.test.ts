@@ -97,6 +97,36 @@ test('a hundred small commits take one call', () => {
   expectSame(memory, end)
 })
 
+test('the scans agree on a commit that takes several windows', () => {
+  const entry = fc.record({ length: fc.nat(MAX_ENTRY_BYTES), flags: fc.constantFrom(0, FLAG_ENDS_BATCH) })
+  const property = fc.property(
+    fc.array(entry, { minLength: 10 }),
+    fc.integer({ min: 18, max: 60 }),
+    (entries, words) => {
+      const { memory, end } = build([[...entries, plain]])
+      const walk = (sizes: Partial<Sizes>) => {
+        const at = { offset: START, limit: START + end, index: FIRST_INDEX, previousCrc: 0 }
+        const state = startScan({ ...at, binding, maxEntryBytes: MAX_ENTRY_BYTES, details: emptyScanDetails() })
+        const steps = []
+        const restore = resize(sizes)
+        do {
+          const window = allocateMemory(8 * words)
+          const length = memory.bytes.copy(window.bytes, 0, state.offset - START, end)
+          const found = new EntryPositions()
+          const stop = format.scan({ ...window, start: state.offset, length }, state, found)
+          steps.push({ stop, state: comparable(state), slots: found.compact().slots })
+        } while (steps.at(-1)!.stop.kind === 'more')
+        restore()
+        return steps
+      }
+      const steps = walk({})
+      expect(steps.at(-1)!.stop.kind).toBe('end')
+      expect(steps).toEqual(walk({ stageBytes: 0 }))
+    },
+  )
+  fc.assert(property)
+})
+
 test('the scans agree on records, open batches, unknown flags and long entries, wherever the window or the file ends', () => {
   const flags = fc.constantFrom(...Array<number>(20).fill(FLAG_ENDS_BATCH), 0, 0, 0x4000 | FLAG_ENDS_BATCH)
   const entry = fc.record({ length: fc.nat(MAX_ENTRY_BYTES + 1), flags })
