@@ -234,10 +234,11 @@ export class Admission<In, Commit extends QueuedCommit> {
   }
 
   #addEntry(payload: Uint8Array, options: EntryOptions | undefined, assignment: Assignment | undefined): Commit {
-    const { openCommit } = this.#writer.builder
+    const { builder } = this.#writer
+    const { openCommit } = builder
     const bytesBefore = openCommit === undefined ? 0 : openCommit.bytes
     try {
-      const commit = this.#writer.builder.add(payload, options, assignment)
+      const commit = builder.add(payload, options, assignment)
       this.#backlog.add(commit.bytes - (commit === openCommit ? bytesBefore : 0), 1)
       return commit
     } catch (error) {
@@ -262,10 +263,11 @@ export class Admission<In, Commit extends QueuedCommit> {
       return { range }
     }
     if (assignment !== undefined) this.#writer.prepareFor(assignment)
-    const { openCommit } = this.#writer.builder
+    const { builder } = this.#writer
+    const { openCommit } = builder
     const bytesBefore = openCommit === undefined ? 0 : openCommit.bytes
     try {
-      const commit = this.#writer.builder.addBatch(payloads, metadata, options.transactionId, assignment)
+      const commit = builder.addBatch(payloads, metadata, options.transactionId, assignment)
       if (assignment !== undefined) this.#conditions.accepted(assignment)
       this.#backlog.add(commit.bytes - (commit === openCommit ? bytesBefore : 0), count)
       return { commit, range }
