@@ -1,12 +1,16 @@
 // What all backends share is in test/contract/keep-held-suite.ts.
 import { jetstream } from '@nats-io/jetstream'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { openJetStream } from '../../../src/extensions/jetstream/open.js'
+import { project, type Wal } from '../../../src/index.js'
+import { deferred } from '../../../src/util/waiters.js'
 import { consumerAt, KEEP_HELD } from '../../helpers/consumers/keep-held.js'
 import { intercept } from '../../helpers/jetstream/connections.js'
 import { openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { fill } from '../../helpers/log-fixture.js'
-import { rejection } from '../../helpers/waiting.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
+import { rejection, until } from '../../helpers/waiting.js'
 
 describe('truncateBefore() with keepHeld', () => {
   const nats = oneServer()
@@ -43,6 +47,41 @@ describe('truncateBefore() with keepHeld', () => {
     await consumerAt(wal, 1)
     await wal.truncateBefore(3, KEEP_HELD)
     expect(wal.firstIndex).toBe(2)
+  })
+
+  it("stores a consumer's progress while it waits for a projection that hangs", async () => {
+    // The clock stands still, so no automatic write begins, and only advance() ends the wait for the projection.
+    const clock = new ManualClock()
+    const options = { durability: 'quorum', takeOver: true } as const
+    const wal = (await openJetStream(nats.nc, uniqueName(), options, clock)) as Wal<unknown, string>
+    onTestFinished(() => wal.close())
+    const consumer = wal.consumer('mailer')
+    const stored: number[] = []
+    consumer.on('checkpoint', index => stored.push(index))
+    const running = consumer.run(() => undefined)
+    const applied = deferred<boolean>()
+    onTestFinished(() => applied.resolve(true))
+    let isApplying = false
+    const projecting = project(wal, 'view', {
+      readPosition: async () => undefined,
+      apply: async chunk => {
+        isApplying = chunk.length > 0
+        return isApplying && applied.promise
+      },
+    })
+    await consumer.waitForProcessed(await wal.append('first'))
+    await consumer.checkpoint()
+    await consumer.waitForProcessed(await wal.append('second'))
+    await until(() => isApplying)
+    expect(stored).toEqual([1])
+
+    const refusal = rejection(wal.truncateBefore(3))
+    await until(() => stored.includes(2))
+    clock.advance(1000)
+    expect(await refusal).toMatchObject({ heldBy: ["consumer 'view'"] })
+
+    applied.resolve(true)
+    await Promise.all([wal.close(), running, projecting])
   })
 
   it('deletes nothing while a checkpoint is invalid', async () => {
