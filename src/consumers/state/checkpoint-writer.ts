@@ -17,8 +17,8 @@ export interface CheckpointWriterConfig extends DurableLimitConfig {
 /**
  * Brings the store up to the `Checkpoint` in memory, and handles the writes that fail.
  *
- * A write never changes the position in memory, even if it fails. After a disk error it is retried, until end(). close()
- * has the exceptions. Every operation on the store goes through the queue.
+ * A write never changes the position in memory, even if it fails. #onError() decides whether it is retried, and
+ * `WriteQueue` when. Retries stop at end(), and in some cases at close(). Every operation on the store goes through the queue.
  */
 export class CheckpointWriter {
   /** See `RunHooks.beforeCheckpoint`. */
@@ -222,9 +222,11 @@ export class CheckpointWriter {
   }
 
   /**
+   * Keeps the error of a write, and plans a retry after an I/O error or a full disk.
+   *
    * An idle or closed consumer has no other reason to write again. Its old checkpoint would hold back retention, a missing
    * one would hold nothing after a crash, and its next entry would stop the run with an error whose cause has long passed.
-   * A view has retries of its own.
+   * A projection retries after any error by itself, in `ViewRun`.
    */
   #onError(error: unknown): void {
     this.error = error

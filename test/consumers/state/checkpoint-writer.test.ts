@@ -27,7 +27,7 @@ function setup(overrides: Partial<RemoteCheckpointStore> = {}, isHandedOver = fa
   return { checkpoint, writer, clock, stored, waiting, completeWrite }
 }
 
-describe('Checkpoint', () => {
+describe('CheckpointWriter', () => {
   test('does not resolve a flush with a write that started before it', async () => {
     const { checkpoint, writer, clock, stored, completeWrite } = setup()
     const settled: number[] = []
