@@ -1,6 +1,6 @@
 /*
  * Skips valid data in WebAssembly, on a copy of the window. It reports no problem: whatever it stops at is
- * left to `BinaryFormat.scan()`, which alone handles records, incomplete batches and corruption.
+ * left to `BinaryFormat.scan()`, which alone handles records and corruption.
  */
 import { sizes } from '../../core/tuning.js'
 import {
@@ -49,11 +49,11 @@ export function skipValidCommits(window: Window, state: ScanState, found: EntryP
   }
 }
 
-/** Advances past the valid, whole batches of the current commit. A window can be smaller than a commit. */
-export function skipValidBatches(window: Window, state: ScanState, found: EntryPositions, logSeed: number): void {
-  const { stage, slots, lastBatch } = wasmCodec!
+/** Advances past the valid entries of the current commit. A window can be smaller than a commit, and than a batch. */
+export function skipValidEntries(window: Window, state: ScanState, found: EntryPositions, logSeed: number): void {
+  const { stage, slots, lastEntry, lastBatch } = wasmCodec!
   const { start } = window
-  const count = wasmCodec!.scanBatches(
+  const count = wasmCodec!.scanEntries(
     stage.address + state.offset - start,
     stage.address + Math.min(start + window.length, state.limit, state.commitEnd) - start,
     stage.address,
@@ -69,12 +69,20 @@ export function skipValidBatches(window: Window, state: ScanState, found: EntryP
   found.pushAll(slots.subarray(0, count))
   if (state.details !== undefined) trackTimestamps(state.details, count)
 
-  const { batch } = state
-  state.offset = batch.offset = start + lastBatch[0]!
-  state.bodyCrc = batch.bodyCrc = lastBatch[1]!
-  state.index = batch.index = state.index + count
-  state.remaining = batch.remaining = state.remaining - count
-  batch.found = found.count
+  const inWholeBatches = lastBatch[0]!
+  if (inWholeBatches > 0) {
+    const { batch } = state
+    batch.offset = start + lastBatch[1]!
+    batch.bodyCrc = lastBatch[2]!
+    batch.index = state.index + inWholeBatches
+    batch.remaining = state.remaining - inWholeBatches
+    batch.found = found.count - count + inWholeBatches
+  }
+
+  state.offset = start + lastEntry[0]!
+  state.bodyCrc = lastEntry[1]!
+  state.index += count
+  state.remaining -= count
 }
 
 /** Extends the timestamp range by the entries that were skipped last. */

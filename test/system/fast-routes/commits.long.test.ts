@@ -97,6 +97,15 @@ test('a hundred small commits take one call', () => {
   expectSame(memory, end)
 })
 
+test('a batch that is larger than the window is verified only once', () => {
+  const { memory, end } = build([[plain, ...Array(100).fill({ ...plain, flags: 0 }), plain]])
+  const indexedCrc = vi.spyOn(wasmCodec!, 'indexedCrc')
+  onTestFinished(() => void vi.restoreAllMocks())
+  expect(scan(memory, end - 8, end, {}).slots).toHaveLength(101)
+  expect(indexedCrc).not.toHaveBeenCalled()
+  expectSame(memory, end - 8, end)
+})
+
 test('the scans agree on a commit that takes several windows', () => {
   const entry = fc.record({ length: fc.nat(MAX_ENTRY_BYTES), flags: fc.constantFrom(0, FLAG_ENDS_BATCH) })
   const property = fc.property(
