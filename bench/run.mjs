@@ -6,7 +6,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { parseArgs } from 'node:util'
 import { measure } from './lib/measure.mjs'
-import { costRatio, formatResult, PUBLISHED_GROUPS, publish, writeTables } from './lib/report.mjs'
+import { PUBLISHED } from './lib/published.mjs'
+import { costRatio, formatResult, publish, writeTables } from './lib/report.mjs'
 import { workloads } from './workloads/index.mjs'
 
 const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
@@ -14,7 +15,7 @@ const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
   --base COMMIT|DIR  compare with another commit or a built checkout; exit 1 on a regression
   --processes N      fresh processes per side of a --base comparison (default 5)
   --threshold N      slowdown in percent that counts as a regression (default 10)
-  --publish          run the named rows or groups, or all published ones, and update bench/results and the tables
+  --publish          run all published workloads, and replace bench/results and the tables
   --tables           only generate the tables again from bench/results
   --rounds N         measured rounds per contender (default 5)
   --scale N          multiply data sizes by N (default 1)
@@ -49,7 +50,8 @@ else await main()
 async function main() {
   const selected = selectWorkloads()
   const [rounds, scale, threshold, processes] = ['rounds', 'scale', 'threshold', 'processes'].map(positiveNumber)
-  if (options.publish && (options.base || options.cpu)) fail('--publish cannot be combined with --base or --cpu.')
+  if (options.publish && (options.base || options.cpu || names.length > 0))
+    fail('--publish runs every published workload, so it takes no names, --base or --cpu.')
   mkdirSync(SCRATCH, { recursive: true })
   if (statfsSync(SCRATCH).type === TMPFS_MAGIC) fail(`${SCRATCH} is on tmpfs, where fsync does nothing. Use a disk.`)
   const base = options.base && buildBase(options.base)
@@ -77,24 +79,19 @@ async function main() {
     }
   }
   if (!options.publish) return
-  if (results.length < selected.length) fail('Nothing was published because a workload failed.')
-  if (results.some(({ name, skipped }) => name === 'logs-syncs' && skipped))
-    fail('Nothing was published, because only strace can check that every log syncs.')
-  publish(ROOT, results, { workloads, directory, rounds, scale, wasBusy })
+  const missing = PUBLISHED.filter(name => !results.some(result => result.name === name && !result.skipped))
+  if (missing.length > 0) fail(`Nothing was published, because these failed or were skipped: ${missing.join(', ')}.`)
+  publish(ROOT, results, { directory, rounds, scale, wasBusy })
 }
 
 function selectWorkloads() {
-  const offered = options.publish ? workloads.filter(({ group }) => PUBLISHED_GROUPS.includes(group)) : workloads
+  if (options.publish) return workloads.filter(({ name }) => PUBLISHED.includes(name))
+  if (names.length === 0) return workloads.filter(({ isOptIn }) => !isOptIn)
+
   const matches = (workload, name) => workload.name === name || workload.group === name
-  for (const name of names) {
-    if (!workloads.some(workload => matches(workload, name)))
-      fail(`Unknown workload "${name}". Use --list to see them.`)
-    if (!offered.some(workload => matches(workload, name)))
-      fail(`No page shows "${name}". The published groups are ${PUBLISHED_GROUPS.join(', ')}.`)
-  }
-  return offered.filter(workload =>
-    names.length === 0 ? options.publish || !workload.isOptIn : names.some(name => matches(workload, name)),
-  )
+  const unknown = names.find(name => !workloads.some(workload => matches(workload, name)))
+  if (unknown !== undefined) fail(`Unknown workload "${unknown}". Use --list to see them.`)
+  return workloads.filter(workload => names.some(name => matches(workload, name)))
 }
 
 function compareContenders(workload, settings) {

@@ -1,9 +1,13 @@
 import { expect, it } from 'vitest'
 import { fromRoot } from './helpers/project.js'
+import { readProjectFile } from './helpers/project-files.js'
 
 const { examplesTable, pageSection, readmeSection, resultTable } = await import(
   new URL('../bench/lib/report.mjs', import.meta.url).href
 )
+
+const { PUBLISHED } = await import(new URL('../bench/lib/published.mjs', import.meta.url).href)
+const storedRun = () => JSON.parse(readProjectFile('bench/results/latest.json'))
 
 it.each([
   [
@@ -34,35 +38,26 @@ it.each([
 
 it("prints the ratio of the README's two medians, although the rounds pair differently", () => {
   const samples = { 'walrus-wal': [1000, 2140, 2200], peer: [3000, 4500, 3560] }
-  const [table] = readmeSection([
-    { node: '24.1.0', scale: 1, results: [{ name: 'logs-lone', unit: 'entries/s', samples }] },
-  ])
+  const [table] = readmeSection({ node: '24.1.0', scale: 1, results: [{ name: 'logs-lone', unit: 'entries/s', samples }] })
   expect(table).toContain('| 2.1K | peer: 3.6K | 1.7× slower |')
 })
 
-it("shows the best peer in the README, with the caveats of the table's own runs", () => {
+it('shows the best peer in the README, with the caveats of the run', () => {
   const samples = { 'walrus-wal': [19, 20, 21], slow: [1, 2, 3], fast: [38, 40, 42] }
-  const [table, notes] = readmeSection([
-    { node: '24.1.0', scale: 1, wasBusy: true, results: [{ name: 'logs-lone', unit: 'entries/s', samples }] },
-    { node: '26.1.0', scale: 0.5, results: [{ name: 'other', unit: 'ms', samples }] },
-  ])
+  const results = [{ name: 'logs-lone', unit: 'entries/s', samples }]
+  const [table, notes] = readmeSection({ node: '24.1.0', scale: 1, wasBusy: true, results })
   expect(table).toMatch(/one caller, synchronous in the peer \(entries\/s\) \| 20 \| fast: 40 \| 2× slower \|$/)
   expect(notes).toMatch(/^Medians on Node.js 24,.*\n.*unreliable.*$/)
 })
 
-it('labels each table of a group with its own run', () => {
-  const run = (title: string, wasBusy: boolean) => ({
-    commit: `${title}-commit`,
-    peers: {},
-    scale: 1,
-    wasBusy,
-    results: [{ title, group: 'logs', unit: 'ms', samples: { 'walrus-wal': [1] } }],
-  })
-  const page = pageSection(fromRoot('.'), [run('new', false), run('old', true)], { logs: 'Logs' }).join('\n')
-  expect(page.match(/### Logs/g)).toHaveLength(1)
-  expect(page).toMatch(
-    /\| new .*From run 1\.\n.*\| old .*From run 2\. [^\n]*unreliable.*1\. .*new-commit.*2\. .*old-commit/s,
-  )
+it('has one stored run, with every published workload and no other', () => {
+  const names = storedRun().results.map(({ name }: { name: string }) => name)
+  expect(names.toSorted()).toEqual(PUBLISHED.toSorted())
+})
+
+it('shows the stored run in the results and in the README', () => {
+  expect(readProjectFile('bench/results/README.md')).toContain(pageSection(fromRoot('.'), storedRun()).join('\n\n'))
+  expect(readProjectFile('README.md')).toContain(readmeSection(storedRun()).join('\n\n'))
 })
 
 it('prints the CPU time of an example beside its line counts, whether it wins or loses', () => {

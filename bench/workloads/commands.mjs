@@ -341,7 +341,7 @@ export const commands = [
   },
   {
     name: 'aggregates-cached',
-    title: 'aggregates(), 20-event keys, against SQLite behind a cache',
+    title: 'A command of `aggregates()` from 64 callers, against SQLite behind a cache',
     target: 1.6,
     ...commandWorkload('aggregates', histories.short, { peer: 'cachedSqlite' }),
   },

@@ -96,7 +96,7 @@ export const followers = [
   },
   {
     name: 'follower-quiet',
-    title: 'The same for a quiet writer, with 10 ms between appends',
+    title: 'From `append()` to a tail in another process, with 10 ms between appends, median',
     unit: 'ms',
     contenders: contenders({ pauseMs: 10, perCommit: 1, commits: QUIET_COMMITS }, ({ delaysMs }) => median(delaysMs)),
   },

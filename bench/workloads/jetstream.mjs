@@ -65,7 +65,7 @@ async function replay(context) {
 const skip = () => spawnSync('nats-server', ['--version']).error && 'nats-server is not on PATH'
 
 export const jetstream = [
-  { name: 'jetstream-1-writer', title: '`append()`, 1 caller', contenders: appenders(1) },
-  { name: 'jetstream-100-writers', title: '`append()`, 100 callers', contenders: appenders(100) },
+  { name: 'jetstream-1-writer', title: '`append()` to one server, 1 caller', contenders: appenders(1) },
+  { name: 'jetstream-100-writers', title: '`append()` to one server, 100 callers', contenders: appenders(100) },
   { name: 'jetstream-replay', title: '`replay().chunks()`', contenders: { 'walrus-wal': replay } },
 ].map(workload => ({ ...workload, unit: 'entries/s', skip }))

@@ -141,7 +141,7 @@ export const keys = [
   },
   {
     name: 'key-read-cold',
-    title: 'Read one of 2,000 keys with 20 events, for the first time since opening',
+    title: 'The first read of a key with 20 events, in a log of 1 million events',
     unit: 'µs CPU',
     target: 3.5,
     contenders: forEachReader(readingCold),

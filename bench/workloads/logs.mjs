@@ -177,7 +177,7 @@ export const logs = [
     ...forEachLog(setUpJsonPass, ['walrus-wal', 'rocksdb-js']),
   },
   timed('replay', 'Warm replay of 20 MB, which tidwall/wal serves from its heap with `NoCopy`', { open: startFilled }),
-  timed('get', 'Warm random reads, also with `NoCopy`', {
+  timed('get', 'Warm random reads, which tidwall/wal serves from its heap', {
     open: startFilled,
     names: LOGS.filter(name => name !== 'rocksdb-js'),
   }),
