@@ -1,5 +1,4 @@
 // The buffer of docs/guides/store-and-forward.md with an outbox table, which is polled every 50 ms.
-import { createServer } from 'node:http'
 import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
 import { z } from 'zod'
@@ -29,9 +28,6 @@ async function deliver(readings) {
   deliveredId += readings.length
   outbox.removeUpTo(deliveredId)
 }
-
-// The guide's program has a server too. Neither gets a request, but both pay for its start and its memory.
-createServer().listen(0, 'localhost')
 
 void drive({
   append: reading => outbox.append(schema.parse(reading)),
