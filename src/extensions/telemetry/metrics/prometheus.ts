@@ -68,9 +68,8 @@ export function exportToPrometheus(
   const log = wal.directory
   const { metrics } = exporter
   const stop = recordEvents(wal, {
-    // The metrics may have been registered by an older version of this package.
-    observe: (name, value) => (metrics.get(name) as Histogram | undefined)?.observe({ log }, value),
-    count: (name, by) => (metrics.get(name) as Counter | undefined)?.inc({ log }, by),
+    observe: (name, value) => (metrics.get(name) as Histogram).observe({ log }, value),
+    count: (name, by) => (metrics.get(name) as Counter).inc({ log }, by),
   })
   exporter.logs.add(wal)
   return () => {
@@ -79,7 +78,7 @@ export function exportToPrometheus(
     // After a reopen, the new instance continues the same series.
     if ([...exporter.logs].some(other => other.directory === log)) return
     for (const { name, isSampled } of METRICS)
-      if (!isSampled) (metrics.get(name) as Histogram | Counter | undefined)?.remove({ log })
+      if (!isSampled) (metrics.get(name) as Histogram | Counter).remove({ log })
   }
 }
 
