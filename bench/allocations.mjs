@@ -31,18 +31,21 @@ const wal = await openWal(directory, { sync: 'never', highWaterMark: 64 << 20 })
 
 const RUNS = 5
 
-/** Takes the minimum of several runs, because unoptimized code and a slow disk both increase allocation. */
+/**
+ * Takes the minimum of several runs, because unoptimized code and a slow disk both increase allocation. A run with a
+ * garbage collection does not count.
+ */
 async function measure(name, calls, run) {
-  const minimum = { heap: Infinity, buffers: Infinity, collections: 0 }
+  const minimum = { heap: Infinity, buffers: Infinity }
   for (let i = 0; i < RUNS; i++) {
     const { heap, buffers, collections } = await measureOnce(calls, run)
+    if (collections > 0) continue
     minimum.heap = Math.min(minimum.heap, heap)
     minimum.buffers = Math.min(minimum.buffers, buffers)
-    minimum.collections = Math.max(minimum.collections, collections)
   }
   const limit = LIMITS[name]
   const problems = ['heap', 'buffers'].filter(kind => minimum[kind] > limit[kind]).map(kind => `${kind} OVER LIMIT`)
-  if (minimum.collections > 0) problems.push('INVALID: a garbage collection hid allocations')
+  if (minimum.heap === Infinity) problems.push('INVALID: a garbage collection hid allocations in every run')
   if (problems.length > 0) process.exitCode = 1
   const column = kind => `${kind} ${minimum[kind].toFixed(0)} (limit ${limit[kind]})`.padEnd(26)
   console.log(name.padEnd(12), column('heap'), column('buffers'), problems.join(', '))

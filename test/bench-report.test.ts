@@ -38,7 +38,11 @@ it.each([
 
 it("prints the ratio of the README's two medians, although the rounds pair differently", () => {
   const samples = { 'walrus-wal': [1000, 2140, 2200], peer: [3000, 4500, 3560] }
-  const [table] = readmeSection({ node: '24.1.0', scale: 1, results: [{ name: 'logs-lone', unit: 'entries/s', samples }] })
+  const [table] = readmeSection({
+    node: '24.1.0',
+    scale: 1,
+    results: [{ name: 'logs-lone', unit: 'entries/s', samples }],
+  })
   expect(table).toContain('| 2.1K | peer: 3.6K | 1.7× slower |')
 })
 
