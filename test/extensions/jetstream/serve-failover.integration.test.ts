@@ -195,10 +195,10 @@ describe('a standby', () => {
     const options = { reconnectGraceMs: 300, requestTimeoutMs: 500 }
     await (await startOwner(options, connection)).call('add', 'a', 1)
 
-    faults.isCut = true
+    faults.cuts = () => true
     const standby = start(options)
     await eventually(() => standby.isOwner)
-    faults.isCut = false
+    faults.cuts = () => false
     expect(await standby.call('add', 'a', 2)).toBe(2)
   })
 

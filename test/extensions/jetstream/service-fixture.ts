@@ -39,13 +39,13 @@ export function serviceFixture(nc: NatsConnection, name = uniqueName()) {
   return { ...service, name, start, startOwner, stored }
 }
 
-/** Lets a test drop what a connection publishes and receives, by subject. Requests to JetStream hang while it is cut. */
+/** Lets a test drop what a connection publishes and receives, and cut its requests, by subject. JetStream's are retried. */
 export function faulty(connection: NatsConnection) {
-  const faults = { drops: (_subject: string) => false, isCut: false }
+  const faults = { drops: (_subject: string) => false, cuts: (_subject: string) => false }
   const dropped: Parameters<NatsConnection['publish']>[] = []
   const overrides: Partial<NatsConnection> = {
     publish: (...args) => void (faults.drops(args[0]) ? dropped.push(args) : connection.publish(...args)),
-    request: (...args) => (faults.isCut ? Promise.reject(new Error('cut')) : connection.request(...args)),
+    request: (...args) => (faults.cuts(args[0]) ? Promise.reject(new Error('cut')) : connection.request(...args)),
     subscribe: (subject, options) =>
       connection.subscribe(subject, {
         ...options,
