@@ -169,7 +169,7 @@ it('answers 503 while the archive is down, and continues on a new machine', asyn
   await expect.poll(() => old.post('b', bodyOf('jam'))).toBe('duplicate')
 
   const cwd = install(source)
-  const [restore] = /^npx .* --promote$/m.exec(readProjectFile('docs/guides/archive.md'))!
+  const [restore] = /^npx .* --promote$/m.exec(readProjectFile('docs/operations/backup.md'))!
   await shell(`${SHELL_PRELUDE}\n${restore}`, { cwd })
   const next = await start(cwd)
   // On a machine that stalls, the wait for the archive can time out.
