@@ -3,7 +3,7 @@ import { execFile } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { addressOf, ROOT } from './machines.js'
 import type { Oracle } from './oracle.js'
-import { say } from './waiting.js'
+import { say, until } from './waiting.js'
 
 /** The spare server's machine, which is otherwise idle. */
 export const OPERATOR = 'n4'
@@ -15,6 +15,7 @@ const TIMEOUT_MS = 120_000
 interface Outcome {
   status: number
   output: string
+  errors: string
 }
 
 export function urlOf(servers: string[], log = 'rig'): string {
@@ -38,13 +39,29 @@ export class Commands {
         if (error?.killed) return reject(new Error(`"${args.join(' ')}" did not end`))
         const status = Number(error?.code ?? 0)
         say(`  "${args.join(' ')}" exits with ${status} ${errors.replaceAll('\n', ' ').slice(0, 300)}`)
-        resolve({ status, output })
+        resolve({ status, output, errors })
       })
     })
   }
 
   async expect(expected: number, ...args: string[]): Promise<void> {
-    const { status, output } = await this.run(...args)
+    this.#expectStatus(expected, args, await this.run(...args))
+  }
+
+  /**
+   * Rewinds a running consumer. If that stores a checkpoint between the command's read and its write, the seek is rightly
+   * refused, so it is repeated. Any other failure is an alarm, and a refusal that lasts fails the scenario.
+   */
+  async rewind(log: string, consumer: string): Promise<void> {
+    const args = ['consumers', 'seek', log, consumer, 'start']
+    const outcome = await until(`a seek that ${consumer} does not overtake`, async () => {
+      const attempt = await this.run(...args)
+      return !attempt.errors.includes('WAL_CONSUMER_ACTIVE') && attempt
+    })
+    this.#expectStatus(0, args, outcome)
+  }
+
+  #expectStatus(expected: number, args: string[], { status, output }: Outcome): void {
     if (status !== expected)
       this.#oracle.alarm('a command has the wrong exit code', `${args.join(' ')}: ${status}\n${output}`)
   }

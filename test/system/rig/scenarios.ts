@@ -256,7 +256,7 @@ export const SCENARIOS: Record<string, Scenario> = {
         demand('backup', await commands.backUp(majority))
         await commands.expect(0, 'verify', majority)
         await commands.expect(0, 'info', majority)
-        await commands.expect(0, 'consumers', 'seek', majority, 'remote', 'start')
+        await commands.rewind(majority, 'remote')
         isRestored = (await commands.run('restore', backup.directory, restored)).status === 0
         await onMinority
       })
