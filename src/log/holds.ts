@@ -4,8 +4,7 @@ import { holdKind, viewOfHold } from '../core/hold-kind.js'
 import { holdsFor, listedConsumers, type ResolvedRetention } from '../core/options.js'
 import type { Logger } from '../core/types/opening.js'
 import { retiringAdvice } from '../core/view-advice.js'
-import { type Clock, settlesWithin } from '../util/clock.js'
-import { whenSettled } from '../util/promises.js'
+import type { Clock } from '../util/clock.js'
 import type { EventPublisher } from './event-publisher.js'
 
 /** What keeps retention from freeing space, for the error of a paused log. */
@@ -68,25 +67,6 @@ export const HOLD_PATIENCE_MS = 1000
 /** See `RetentionHold.hurry`. Returns a promise for each hold that is behind. */
 export function hurryHolds(holds: readonly RetentionHold[], index: number): Promise<void>[] {
   return holds.flatMap(hold => hold.hurry?.(index) ?? [])
-}
-
-interface HoldsToSettle {
-  /** Those that are told to process their entries now. */
-  toHurry: readonly RetentionHold[]
-  /** Those that can keep the caller from deleting entries. */
-  effective: () => RetentionHold[]
-}
-
-/** Gives the holds that need an entry up to `index` a moment to process it, and another to store their progress. */
-export async function settleHolds(clock: Clock, index: number, { toHurry, effective }: HoldsToSettle): Promise<void> {
-  const hurrying = hurryHolds(toHurry, index)
-  if (hurrying.length > 0) await settlesWithin(clock, Promise.all(hurrying), HOLD_PATIENCE_MS)
-
-  const lagging = () => effective().filter(hold => neededFrom(hold) <= index)
-  if (lagging().length === 0) return
-  // The list is made again, because a hold that loads its checkpoint on first use has replaced itself.
-  const storing = lagging().map(async hold => hold.flush?.())
-  await settlesWithin(clock, whenSettled(storing), HOLD_PATIENCE_MS)
 }
 
 /** The refusal of a truncateBefore() that would pass the holds of these views. */
