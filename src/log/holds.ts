@@ -1,7 +1,7 @@
 import type { LowestHold, RetentionHold } from '../core/backend/holds.js'
 import { WalError } from '../core/errors.js'
 import { holdKind, viewOfHold } from '../core/hold-kind.js'
-import { holdsFor, listedConsumers, type ResolvedRetention } from '../core/options.js'
+import { holdsFor, isListed, type ResolvedRetention } from '../core/options.js'
 import type { Logger } from '../core/types/opening.js'
 import { retiringAdvice } from '../core/view-advice.js'
 import type { Clock } from '../util/clock.js'
@@ -112,7 +112,7 @@ export class RetentionReports {
   readonly #logger: Logger
   readonly #logFields: object
   readonly #clock: Clock
-  readonly #listed: readonly string[]
+  readonly #options: ResolvedRetention | undefined
   /** The names of the holds whose last report was no warning. */
   readonly #unwarned = new Set<string>()
   #neededFrom = Infinity
@@ -126,7 +126,7 @@ export class RetentionReports {
     clock: Clock,
     options: ResolvedRetention | undefined,
   ) {
-    this.#listed = options === undefined ? [] : listedConsumers(options)
+    this.#options = options
     this.#publisher = publisher
     this.#logger = logger
     this.#logFields = logFields
@@ -180,7 +180,7 @@ export class RetentionReports {
     return (
       hold.kind === 'running-shipper' ||
       hold.isRunning?.() === true ||
-      this.#listed.includes(viewOfHold(hold.name) ?? hold.name)
+      isListed(this.#options, viewOfHold(hold.name) ?? hold.name)
     )
   }
 
