@@ -35,7 +35,7 @@ export async function deleteView<T>(wal: WalBase<T>, name: string): Promise<void
 
   // The snapshots go before the hold. After a crash, the view is either exact or refused.
   const clearing = storeOfView(viewDirectory(log.name, name), { fileSystem: guardedFileSystem }).clear(wal)
-  consumers.closeDelays.endAfter(clearing)
+  consumers.viewShutdown.endAfter(clearing)
   await clearing
   const hold = viewHoldName(name)
   const existing = consumers.ownInfos()

@@ -61,7 +61,7 @@ export class ScanRun<T, State> {
 
   /** Resolves once the last save has ended. Errors go to the output. */
   async run(): Promise<void> {
-    const stopDelayingClose = internalsOf(this.#wal)!.consumers.closeDelays.onEnd(() => this.#lastSave.delayClose())
+    const stopDelayingClose = internalsOf(this.#wal)!.consumers.viewShutdown.onEnd(() => this.#lastSave.delayClose())
     this.#storage.hold.setRunning(true)
     try {
       if (!this.#output.closed) await this.#takeSteps()

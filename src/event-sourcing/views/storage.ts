@@ -195,7 +195,7 @@ export class ViewStorage<T, State> {
     const { log, consumers } = internalsOf(this.#wal)!
     this.#assertOpen()
     const writing = write()
-    if (!isJetStream(log) || this.#view.directory !== undefined) consumers.closeDelays.endAfter(writing)
+    if (!isJetStream(log) || this.#view.directory !== undefined) consumers.viewShutdown.endAfter(writing)
     return writing
   }
 
