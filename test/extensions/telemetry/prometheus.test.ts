@@ -107,6 +107,33 @@ describe('walrus-wal/prometheus', () => {
     }
   })
 
+  it('shares no registry with another version, which would report wrong gauges for its logs', async () => {
+    const register = new promClient.Registry()
+    await using wal = await openLog(join(directory, 'a'))
+    exportToPrometheus(wal, register, promClient)()
+    // Another version finds the exporter only if the number of its internals is the same.
+    const keysOf = (target: object) => Object.getOwnPropertySymbols(target).map(({ description }) => description!)
+    const internals = keysOf(wal).find(key => key.startsWith('walrus-wal.internals'))!
+    expect(keysOf(register)).toEqual([internals.replace('internals', 'exporter')])
+  })
+
+  it.each([{ wasCleared: false }, { wasCleared: true }])(
+    'refuses a registry that has the metrics of another version (used and cleared before: $wasCleared)',
+    async ({ wasCleared }) => {
+      const register = new promClient.Registry()
+      await using wal = await openLog(join(directory, 'a'))
+      if (wasCleared) exportToPrometheus(wal, register, promClient)()
+      register.clear()
+      for (const { name, help } of METRICS) new promClient.Gauge({ name, help, registers: [register] })
+      const before = await register.metrics()
+
+      const refusal = { code: 'WAL_INVALID_OPTION', message: expect.stringContaining('another version of walrus-wal') }
+      expect(() => exportToPrometheus(wal, register, promClient)).toThrow(expect.objectContaining(refusal))
+      expect(wal.listenerCount('commit')).toBe(0)
+      expect(await register.metrics()).toBe(before)
+    },
+  )
+
   it('registers its metrics again after registry.clear()', async () => {
     const register = new promClient.Registry()
     const wal = await openLog(join(directory, 'a'))

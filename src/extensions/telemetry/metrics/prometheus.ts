@@ -1,6 +1,6 @@
-import { localLogRule } from '../../../core/internals.js'
+import { EXPORTER, localLogRule } from '../../../core/internals.js'
 import type { WalBase } from '../../../core/types/log.js'
-import { checkArgument } from '../../../core/validate.js'
+import { checkArgument, invalidOption } from '../../../core/validate.js'
 import { recordEvents } from './events.js'
 import { readGauges } from './gauges.js'
 import { METRICS, type MetricDefinition, type MetricName } from './list.js'
@@ -47,14 +47,12 @@ interface Exporter {
   readonly logs: Set<WalBase<unknown>>
 }
 
-/** Shared between copies of this package, because a registry accepts each metric name only once. */
-const EXPORTER: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.exporter')
-
 /**
  * Exports the log's metrics to a prom-client registry. Logs can share a registry: the `log` label is the directory.
  * Gauges are read at scrape time. A closed log keeps reporting its status until the export is stopped.
  *
  * @returns A function that stops the export and removes the log's series.
+ * @throws `WAL_INVALID_OPTION` if the registry has the metrics of an incompatible version of this package.
  *
  * @example const stop = exportToPrometheus(wal, promClient.register, promClient)
  */
@@ -84,9 +82,16 @@ export function exportToPrometheus(
 
 function getExporter(register: PrometheusRegistry & { [EXPORTER]?: Exporter }, client: PrometheusClient): Exporter {
   const known = register[EXPORTER]
+  const { name } = METRICS[0]!
+  const own = known?.metrics.get(name)
   // registry.clear() removes the metrics but not the cached exporter.
-  const isCleared = register.getSingleMetric !== undefined && register.getSingleMetric(METRICS[0]!.name) === undefined
-  if (known !== undefined && !isCleared) return known
+  const registered = register.getSingleMetric === undefined ? own : register.getSingleMetric(name)
+  if (known !== undefined && registered === own) return known
+  if (registered !== undefined)
+    throw invalidOption(
+      `exportToPrometheus() needs a registry without ${name}, which another version of walrus-wal has probably registered. Install only one version, or give each its own registry and endpoint`,
+    )
+
   const exporter = newExporter(register, client)
   Object.defineProperty(register, EXPORTER, { value: exporter, configurable: true })
   return exporter
