@@ -2,7 +2,7 @@ import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { jetstreamManager, type StreamConfig } from '@nats-io/jetstream'
 import type { NatsConnection } from '@nats-io/transport-node'
 import { firstValueFrom } from 'rxjs'
-import { beforeAll, expect, it } from 'vitest'
+import { beforeAll, describe, expect, it } from 'vitest'
 import type { WalBase } from '../../src/core/types/log.js'
 import { openJetStreamWal } from '../../src/extensions/jetstream/index.js'
 import { json, text } from '../../src/index.js'
@@ -11,17 +11,34 @@ import { fakeLogger } from '../helpers/fake-logger.js'
 import { openFollower, openWriter, startServer } from '../helpers/jetstream/logs.js'
 import { NatsServer } from '../helpers/jetstream/server.js'
 import { fromRoot } from '../helpers/project.js'
+import { spawnSync } from '../helpers/sync-process.js'
 
 /**
- * The settings and messages of a log's JetStream stream and both buckets, as release 0.1 stores them. write() shows
- * what they contain. Never regenerate them: for another layout, add a folder with WALRUS_GOLDEN=write.
+ * The settings and messages of a log's JetStream stream and both buckets, as release 0.1 stores them. Never regenerate
+ * them: for another layout, add a folder with WALRUS_GOLDEN=write.
  */
-const FOLDER = fromRoot('test', 'golden', 'format-0.1-jetstream')
+const LOGS = [
+  {
+    writer: 'has closed',
+    folder: fromRoot('test', 'golden', 'format-0.1-jetstream'),
+    write: writeAndClose,
+    entryIds: ['2-1-247880449e18305e', '8-2-e0e2ec07bebcea6c'],
+    viewIndex: 7,
+  },
+  {
+    writer: 'was killed',
+    folder: fromRoot('test', 'golden', 'format-0.1-jetstream-killed'),
+    write: writeAndKill,
+    entryIds: ['2-1-2bf8b0998a2b2479', '8-1-2bf8b0998a2b2479'],
+    viewIndex: 3,
+  },
+]
+type GoldenLog = (typeof LOGS)[number]
+
 const STREAMS = ['WAL_golden', 'KV_WALC_golden', 'KV_WALS_golden']
 /** Splits a batch and a snapshot of a few kilobytes into several messages. */
 const SERVER = { maxPayload: '4KB' }
 const LARGE = ['x', 'y', 'z'].map(letter => letter.repeat(1500))
-const ENTRY_IDS = ['2-1-247880449e18305e', '8-2-e0e2ec07bebcea6c']
 
 interface GoldenStream {
   config: StreamConfig
@@ -36,7 +53,8 @@ function queryView(wal: WalBase<string>): Promise<string[]> {
   )
 }
 
-async function write(connection: NatsConnection): Promise<void> {
+async function writeAndClose(server: NatsServer): Promise<void> {
+  const connection = await server.connect()
   const open = () => openJetStreamWal(connection, 'golden', { encoding: text() })
   const first = await open()
   await first.append('trimmed', { producer: { id: 'early', sequence: 3 } })
@@ -54,7 +72,15 @@ async function write(connection: NatsConnection): Promise<void> {
   await second.close()
 }
 
-async function save(connection: NatsConnection, stream: string): Promise<void> {
+/** Leaves the same entries. WALRUS_GOLDEN_DIST is the build of the release that writes them. */
+async function writeAndKill({ port }: NatsServer): Promise<void> {
+  const program = fromRoot('test', 'golden', 'write-killed-jetstream.mjs')
+  const args = [program, process.env['WALRUS_GOLDEN_DIST']!, `127.0.0.1:${port}`]
+  const { signal, error } = spawnSync(process.execPath, args, { stdio: 'inherit' })
+  expect([signal, error]).toEqual(['SIGKILL', undefined])
+}
+
+async function save(connection: NatsConnection, folder: string, stream: string): Promise<void> {
   const { streams } = await jetstreamManager(connection)
   const { config, state } = await streams.info(stream)
   const messages: GoldenStream['messages'] = []
@@ -63,12 +89,12 @@ async function save(connection: NatsConnection, stream: string): Promise<void> {
     if (message !== null)
       messages.push({ seq, subject: message.subject, data: Buffer.from(message.data).toString('base64') })
   }
-  writeFileSync(`${FOLDER}/${stream}.json`, `${JSON.stringify({ config, messages }, null, 2)}\n`)
+  writeFileSync(`${folder}/${stream}.json`, `${JSON.stringify({ config, messages }, null, 2)}\n`)
 }
 
 /** Frames name sequences, so each gap is filled with a message that is then deleted. */
-async function load(connection: NatsConnection, stream: string): Promise<void> {
-  const { config, messages }: GoldenStream = JSON.parse(readFileSync(`${FOLDER}/${stream}.json`, 'utf8'))
+async function load(connection: NatsConnection, folder: string, stream: string): Promise<void> {
+  const { config, messages }: GoldenStream = JSON.parse(readFileSync(`${folder}/${stream}.json`, 'utf8'))
   const manager = await jetstreamManager(connection)
   const client = manager.jetstream()
   await manager.streams.add({ ...config, deny_delete: false })
@@ -80,13 +106,13 @@ async function load(connection: NatsConnection, stream: string): Promise<void> {
   await manager.streams.update(stream, config)
 }
 
-async function startWithGoldenLog(): Promise<NatsConnection> {
+async function startWith({ folder }: GoldenLog): Promise<NatsConnection> {
   const { nc } = await startServer(SERVER)
-  for (const stream of STREAMS) await load(nc, stream)
+  for (const stream of STREAMS) await load(nc, folder, stream)
   return nc
 }
 
-async function expectContents(log: WalBase<string>): Promise<void> {
+async function expectContents(log: WalBase<string>, { entryIds, viewIndex }: GoldenLog): Promise<void> {
   expect(await log.replay().toArray()).toMatchObject([
     { index: 2, key: 'kept', version: 1, headers: { h: '1' }, data: 'first' },
     { index: 3, key: 'gone', version: 1, data: 'old' },
@@ -94,40 +120,45 @@ async function expectContents(log: WalBase<string>): Promise<void> {
     { index: 7, key: 'gone', version: 2, firstVersion: 3, data: 'tombstone' },
     { index: 8, key: 'kept', version: 2, data: 'second' },
   ])
-  expect([await log.entryId(2), await log.entryId(8)]).toEqual(ENTRY_IDS)
+  expect([await log.entryId(2), await log.entryId(8)]).toEqual(entryIds)
   expect([await log.lastSequence('early'), await log.lastSequence('source')]).toEqual([3n, 7n])
   const checkpoints = Object.fromEntries(log.consumers().map(({ name, checkpointIndex }) => [name, checkpointIndex]))
-  expect(checkpoints).toEqual({ 'mail.out': 3, 'walrus.view.all.v1': 7 })
+  expect(checkpoints).toEqual({ 'mail.out': 3, 'walrus.view.all.v1': viewIndex })
   expect((await log.verify()).findings).toEqual([])
   // Only the snapshot has the first entry.
   expect(await queryView(log)).toEqual(['trimmed', 'first', 'old', ...LARGE, 'second'])
 }
 
-beforeAll(async () => {
-  if (process.env['WALRUS_GOLDEN'] !== 'write' || existsSync(FOLDER)) return
-  const server = await NatsServer.start(SERVER)
-  const connection = await server.connect()
-  await write(connection)
-  mkdirSync(FOLDER)
-  for (const stream of STREAMS) await save(connection, stream)
-  await server.remove()
-})
+describe.each(LOGS)('a log in JetStream whose writer of release 0.1 $writer', golden => {
+  beforeAll(async () => {
+    if (process.env['WALRUS_GOLDEN'] !== 'write' || existsSync(golden.folder)) return
+    const server = await NatsServer.start(SERVER)
+    await golden.write(server)
+    const connection = await server.connect()
+    mkdirSync(golden.folder)
+    for (const stream of STREAMS) await save(connection, golden.folder, stream)
+    await server.remove()
+  })
 
-it('follows a log that release 0.1 has stored in JetStream', async () => {
-  const { logger, lines } = fakeLogger()
-  await expectContents(await openFollower(await startWithGoldenLog(), 'golden', { logger }))
-  expect(lines.filter(({ message }) => message === 'snapshot skipped')).toEqual([])
-})
+  it('is whole for a follower', async () => {
+    const { logger, lines } = fakeLogger()
+    await expectContents(await openFollower(await startWith(golden), 'golden', { logger }), golden)
+    expect(lines.filter(({ message }) => message === 'snapshot skipped')).toEqual([])
+  })
 
-it('continues that log, its keys and its consumer', async () => {
-  const wal = await openWriter(await startWithGoldenLog(), 'golden')
-  await expectContents(wal)
-  expect(await wal.append('third', { key: 'kept', expectedVersion: 2 })).toBe(9)
+  it.each([
+    { successor: 'takes over', options: { takeOver: true } },
+    { successor: 'waits as a standby', options: { takeOver: false, lockTimeoutMs: Infinity } },
+  ])('continues with its keys and its consumer under a writer that $successor', async ({ options }) => {
+    const wal = await openWriter(await startWith(golden), 'golden', options)
+    await expectContents(wal, golden)
+    expect(await wal.append('third', { key: 'kept', expectedVersion: 2 })).toBe(9)
 
-  const delivered: number[] = []
-  const consumer = wal.consumer('mail.out')
-  const running = consumer.run(entries => void delivered.push(...entries.map(({ index }) => index)))
-  await Promise.race([running, consumer.waitForProcessed(9)])
-  await consumer.close()
-  expect(delivered).toEqual([4, 5, 6, 7, 8, 9])
+    const delivered: number[] = []
+    const consumer = wal.consumer('mail.out')
+    const running = consumer.run(entries => void delivered.push(...entries.map(({ index }) => index)))
+    await Promise.race([running, consumer.waitForProcessed(9)])
+    await consumer.close()
+    expect(delivered).toEqual([4, 5, 6, 7, 8, 9])
+  })
 })
