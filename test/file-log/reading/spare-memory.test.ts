@@ -61,7 +61,7 @@ describe('the tail cache', () => {
     await using wal = await openMemoryWal()
     const keepingUp = collect(wal.tail(), 2 * COMMITS)
     await wal.appendBatch(commit(0))
-    await using paused = wal[method]({ chunkMaxEntries: 1 })
+    await using paused = method === 'tail' ? wal.tail({ chunkMaxEntries: 1 }) : wal.replay({ chunkMaxEntries: 1 })
     await paused.next()
     for (let n = 1; n < COMMITS; n++) {
       await wal.appendBatch(commit(n))
@@ -85,7 +85,7 @@ describe('the tail cache', () => {
       for (let n = 0; n < COMMITS; n++) {
         const next = cursor.next()
         await wal.appendBatch(commit(n))
-        entries.push(...((await next) as { index: number; data: Buffer }[]))
+        entries.push(...(await next)!)
       }
 
       expect(entries).toHaveLength(2 * COMMITS)
