@@ -77,10 +77,22 @@ export function unsavedEntriesError(log: string, index: number, views: readonly 
   return new WalError('WAL_UNSUPPORTED', message, { index, heldBy })
 }
 
-/** The refusal of a truncateBefore() that would pass the holds of these consumers and shippers. */
+const SEPARATE_SHIPPER_ADVICE =
+  ' A shipper in another process releases them when it has uploaded them, or within an hour after it has stopped.'
+const RETIRED_READER_ADVICE =
+  ' Only if a reader that is named here will never run again, pass its name to deleteConsumer(), and leave it out of retention.holdForConsumers.'
+
+/**
+ * The refusal of a truncateBefore() that would pass the holds of these consumers and shippers.
+ *
+ * deleteConsumer() leaves the mark of a follower's shipper. The checkpoint of the same archive has the same name, and a user
+ * who switches to `walrus-wal ship` deletes that checkpoint while the mark is all that keeps the unshipped entries.
+ */
 export function unprocessedEntriesError(log: string, index: number, holds: readonly NamedHold[]): WalError {
   const { heldBy } = describeHolds(holds)
-  const message = `truncateBefore(${index}) removed nothing from ${log}, because some of those entries are still needed by ${heldBy.join(' and ')}. Pass { keepHeld: true } to delete only what nobody needs, or await waitForProcessed() or the shipper's flush() first. Only if a reader will never run again, pass its name to deleteConsumer(). Only to drop that backlog for good, pass { keepHeld: false }.`
+  const waiting = holds.some(({ kind }) => kind === 'running-shipper') ? SEPARATE_SHIPPER_ADVICE : ''
+  const retiring = holds.some(({ kind }) => kind !== 'running-shipper') ? RETIRED_READER_ADVICE : ''
+  const message = `truncateBefore(${index}) removed nothing from ${log}, because some of those entries are still needed by ${heldBy.join(' and ')}. Pass { keepHeld: true } to delete only what nobody needs, or await waitForProcessed() or the shipper's flush() first.${waiting}${retiring} Only to drop that backlog for good, pass { keepHeld: false }.`
   return new WalError('WAL_UNSUPPORTED', message, { index, heldBy })
 }
 

@@ -47,6 +47,28 @@ describe('the mark of a separate shipper', () => {
     expect(wal.firstIndex).toBe(5)
   })
 
+  it('makes truncateBefore() advise waiting, and not deleteConsumer()', async () => {
+    const { wal } = await outbox()
+    const { message } = await walError(wal.truncateBefore(5), 'WAL_UNSUPPORTED')
+    expect(message).toContain('within an hour after it has stopped')
+    expect(message).not.toContain('deleteConsumer')
+  })
+
+  it('leaves the advice for a listed consumer whole, if both are behind', async () => {
+    const { wal, directory, options } = await outbox()
+    await wal.close()
+    const retention = { maxBytes: 2 ** 22, holdForConsumers: ['api'], deleteConsumed: true }
+    await using reopened = await openWal(directory, { ...options, retention })
+    await reopened.append('e')
+
+    const { message, heldBy } = await walError(reopened.truncateBefore(6), 'WAL_UNSUPPORTED')
+    expect(heldBy).toEqual(["consumer 'api'", 'a shipper'])
+    expect(message).toContain('within an hour after it has stopped')
+    expect(message).toContain(
+      'Only if a reader that is named here will never run again, pass its name to deleteConsumer(), and leave it out of retention.holdForConsumers.',
+    )
+  })
+
   it('is passed by keepHeld: false', async () => {
     const { wal } = await outbox()
     await wal.truncateBefore(5, { keepHeld: false })
