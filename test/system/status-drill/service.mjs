@@ -28,11 +28,17 @@ function check(entries) {
   if (entries.some(({ index }) => index === badIndex) && isBroken()) throw refusal()
 }
 
+async function sleepUntilPaused() {
+  do await sleep(50)
+  while (wal.status !== 'paused')
+}
+
 const start = {
   consumer() {
     async function handle(entries) {
       while (mode === 'hangs' && isBroken()) await sleep(100)
-      if (mode === 'slow') await sleep(50)
+      // It is slower than the writer on any machine, because it advances only while the log is paused.
+      if (mode === 'slow') await sleepUntilPaused()
       check(entries)
     }
     const policy = mode === 'stops' ? {} : { onError: 'retry', retry }
