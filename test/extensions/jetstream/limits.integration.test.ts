@@ -3,8 +3,10 @@ import { join } from 'node:path'
 import { jetstream, jetstreamManager } from '@nats-io/jetstream'
 import { Kvm } from '@nats-io/kv'
 import type { NatsConnection } from '@nats-io/nats-core'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { text } from '../../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../../src/core/types/log.js'
+import { openJetStream } from '../../../src/extensions/jetstream/open.js'
 import { appendLargest, deadLetterAll, expectLetterOf } from '../../helpers/dead-letters.js'
 import { Gate, intercept, STREAM_FULL, withoutAnnouncements } from '../../helpers/jetstream/connections.js'
 import {
@@ -19,6 +21,7 @@ import {
 } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { fill, range } from '../../helpers/log-fixture.js'
+import { ManualClock } from '../../helpers/manual-clock.js'
 import { walError } from '../../helpers/waiting.js'
 
 const account = (limits: string) => ({
@@ -131,7 +134,11 @@ describe.each([
   it.each(['retry', 'takeover'])('never exposes part of a batch that exceeds the limit, before a %s', async next => {
     const { nc } = await startServer({ ...serverOptions, maxPayload: '128KB' })
     const free = await occupy(nc)
-    let wal = await openWriter(nc, 'full', options)
+    // The clock stands still, because an automatic retry would fill the freed space with another part of the batch.
+    const all = { ...options, durability: 'quorum', encoding: text() } as const
+    const first = (await openJetStream(nc, 'full', all, new ManualClock())) as Wal<string, string>
+    onTestFinished(() => first.close().catch(() => undefined))
+    let wal = first
     for (const _ of range(1, 5)) await wal.append('x'.repeat(100_000))
     const pending = wal.appendBatch(range(1, 4).map(n => `${n}`.repeat(100_000))).catch(error => error)
     await eventually(() => wal.status !== 'open')
