@@ -64,7 +64,7 @@ export class ScanRun<T, State> {
     const stopDelayingClose = internalsOf(this.#wal)!.consumers.viewShutdown.onEnd(() => this.#lastSave.delayClose())
     this.#storage.hold.setRunning(true)
     try {
-      if (!this.#output.closed) await this.#takeSteps()
+      if (!this.#stopped.signal.aborted) await this.#takeSteps()
     } catch (error) {
       if (isClosing(this.#wal)) await this.#finishClosing(error)
       await this.#fail(error)

@@ -1,6 +1,7 @@
 import { firstValueFrom, lastValueFrom } from 'rxjs'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import type { WalBase } from '../../../src/core/types/log.js'
+import { ViewStorage } from '../../../src/event-sourcing/views/storage.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal, json, openWal, type WalOptions } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
@@ -117,7 +118,82 @@ test('applies the entries that were not committed yet when its last subscriber l
   expect(await sumInNextRelease(disk)).toBe(2)
 })
 
-test('answers a later query while such an entry waits for its commit', async () => {
+/** Subscribes, appends 3 entries and unsubscribes, while the view cannot load its snapshot. */
+async function leaveWhileStarting(options = {}) {
+  const disk = new SimulatedFileSystem()
+  await start(disk, 1).then(({ wal }) => wal.close())
+  const { logger, lines } = fakeLogger()
+  const wal = await openWal('/log', { logger, encoding: json<string>(), fileSystem: disk })
+  const gate = deferred<void>()
+  disk.slow = ({ path }) => (path.startsWith('/log/snapshots') ? gate.promise : undefined)
+  const view = scan(wal, 1, options)
+  const running = view.subscribe(() => expect.fail('The view has started'))
+  await wal.appendBatch(['a', 'b', 'c'])
+  running.unsubscribe()
+  const problems = () => lines.filter(({ level }) => level === 'warn' || level === 'error')
+  return { disk, wal, view, letLoad: gate.resolve, problems }
+}
+
+test('applies the entries that were appended while it started, if its last subscriber leaves before its first state', async () => {
+  const { disk, wal, letLoad, problems } = await leaveWhileStarting()
+  const closed = wal.close()
+  await turns(10)
+  letLoad()
+  await closed
+  expect([await sumInNextRelease(disk), problems()]).toEqual([3, []])
+})
+
+test('applies them also if it is unsubscribed before it begins to load', async () => {
+  const disk = new SimulatedFileSystem()
+  const wal = await openWal('/log', { logger, encoding: json<string>(), fileSystem: disk })
+  const running = scan(wal, 1).subscribe()
+  const appended = wal.append('a')
+  running.unsubscribe()
+  await Promise.all([appended, wal.close()])
+  expect(await sumInNextRelease(disk)).toBe(1)
+})
+
+test('gives up such a start if it takes too long for close(), and warns', async () => {
+  const { wal, letLoad, problems } = await leaveWhileStarting()
+  limitWaitsTo(2)
+  await wal.close()
+  letLoad()
+  expect(problems()).toEqual([unsaved('WAL_TIMEOUT')])
+})
+
+test('reports an error of evolve during such a start, and closes', async () => {
+  const { disk, wal, letLoad, problems } = await leaveWhileStarting({ evolve: () => JSON.parse('') })
+  letLoad()
+  await wal.close()
+  expect(problems()).toMatchObject([{ message: 'view failed', index: 1 }])
+  expect(await sumInNextRelease(disk)).toBe(3000)
+})
+
+test('leaves such a start to the next run, so that cancelled queries do not queue up', async () => {
+  const { disk, wal, view, letLoad, problems } = await leaveWhileStarting()
+  for (const data of 'defgh') {
+    const query = view.subscribe()
+    await wal.append(data)
+    query.unsubscribe()
+  }
+  const load = vi.spyOn(ViewStorage.prototype, 'load')
+  letLoad()
+  await wal.close()
+  expect(load).toHaveBeenCalledOnce()
+  expect([await sumInNextRelease(disk), problems()]).toEqual([8, []])
+})
+
+test('stops after such a start if truncateAfter() has removed those entries', async () => {
+  const { wal, letLoad } = await leaveWhileStarting()
+  await wal.truncateAfter(1)
+  const stop = vi.spyOn(ViewStorage.prototype, 'saveLast')
+  letLoad()
+  while (stop.mock.calls.length === 0) await turns(1)
+  expect(stop.mock.calls[0]![0]).toMatchObject({ index: 1 })
+  await wal.close()
+})
+
+test('answers a later query while an entry of the last run waits for its commit', async () => {
   const disk = new SimulatedFileSystem()
   const { wal, view, running } = await start(disk, 1, { inlineIo: false })
   const gate = deferred<void>()
