@@ -33,8 +33,8 @@ export class LastSave<T, State> {
   readonly #saves: SaveSchedule<T, State>
   readonly #releaseFold: () => void
   readonly #started = deferred<void>()
-  /** What the log had accepted when the first subscriber came. */
-  readonly #subscribedIndex: number
+  /** What the log had accepted when the first subscriber came, or less if the previous run has left entries to this one. */
+  #subscribedIndex: number
   /** Set from the view's first state until it fails. Without it, there is nothing to save. */
   #fold: Fold<T, State> | undefined
   #hasStarted = false
@@ -126,11 +126,19 @@ export class LastSave<T, State> {
     }
   }
 
-  /** The next run waits for this save, and its queries must not wait for a commit, which a full disk can delay for hours. */
-  onNextRun(): void {
-    // That run applies the same entries. Cancelled queries would otherwise queue up, each with a load and a save.
-    if (this.#endLateStart !== undefined) this.cancel()
-    this.#goal = Math.min(this.#goal, this.#config.wal.committedIndex)
+  /**
+   * The next run waits for this save, and its queries must not wait for a commit, which a full disk can delay for hours.
+   * So it takes over the entries that this run leaves out, and applies them even if it is unsubscribed at once.
+   */
+  onNextRun(next: LastSave<T, State>): void {
+    const { committedIndex } = this.#config.wal
+    if (this.#endLateStart !== undefined) {
+      next.#subscribedIndex = this.#subscribedIndex
+      // Cancelled queries would otherwise queue up, each with a load and a save.
+      this.cancel()
+    } else if (!this.#hasStarted && this.#goal > committedIndex) next.#subscribedIndex = committedIndex
+
+    this.#goal = Math.min(this.#goal, committedIndex)
     if (this.#publishedIndex >= this.#goal) this.#start()
   }
 

@@ -79,8 +79,8 @@ export class ScanRun<T, State> {
   }
 
   /** Call it when another run starts to wait for the end of this one. */
-  onNextRun(): void {
-    this.#lastSave.onNextRun()
+  onNextRun(next: ScanRun<T, State>): void {
+    this.#lastSave.onNextRun(next.#lastSave)
   }
 
   async #takeSteps(): Promise<void> {

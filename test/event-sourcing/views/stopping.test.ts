@@ -183,6 +183,28 @@ test('leaves such a start to the next run, so that cancelled queries do not queu
   expect([await sumInNextRelease(disk), problems()]).toEqual([8, []])
 })
 
+test('applies the entries of such a start if the next runs are unsubscribed too, with nothing appended', async () => {
+  const { disk, wal, view, letLoad, problems } = await leaveWhileStarting()
+  view.subscribe().unsubscribe()
+  view.subscribe().unsubscribe()
+  letLoad()
+  await wal.close()
+  expect([await sumInNextRelease(disk), problems()]).toEqual([3, []])
+})
+
+test('applies an entry that waits for its commit if the next run is unsubscribed before its first state', async () => {
+  const disk = new SimulatedFileSystem()
+  const { wal, view, running } = await start(disk, 1, { inlineIo: false })
+  const gate = deferred<void>()
+  disk.slow = ({ path }) => (path.endsWith('.wal') ? gate.promise : undefined)
+  const appended = wal.append('a')
+  running.unsubscribe()
+  view.subscribe().unsubscribe()
+  gate.resolve()
+  await Promise.all([appended, wal.close()])
+  expect(await sumInNextRelease(disk)).toBe(1)
+})
+
 test('stops after such a start if truncateAfter() has removed those entries', async () => {
   const { wal, letLoad } = await leaveWhileStarting()
   await wal.truncateAfter(1)
