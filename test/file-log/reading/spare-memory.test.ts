@@ -4,7 +4,7 @@ import { resize } from '../../../src/core/tuning.js'
 import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { SpareMemory } from '../../../src/file-log/reading/spare-memory.js'
 import { TailCache } from '../../../src/file-log/reading/tail-cache.js'
-import { json } from '../../../src/index.js'
+import { type Entry, json } from '../../../src/index.js'
 
 const COMMITS = 20
 const ENTRY_BYTES = 40_000
@@ -92,6 +92,59 @@ describe('the tail cache', () => {
       expect(entries.every(isIntact)).toBe(true)
     },
   )
+
+  test('does not reuse a commit whose payloads the filter of a feed has kept', async () => {
+    await using wal = await openMemoryWal()
+    const kept: Entry<Buffer>[] = []
+    await using feed = wal.readable({ as: 'ndjson', filter: entry => kept.push(entry) > 0 })
+    feed.resume()
+    for (let n = 0; n < COMMITS; n++) {
+      const { lastIndex } = await wal.appendBatch(commit(n))
+      while (kept.length < lastIndex) await turn()
+    }
+
+    expect(kept.filter(isIntact)).toHaveLength(2 * COMMITS)
+  })
+
+  test('does not reuse a commit with an entry that a consumer decodes again for a retry', async () => {
+    await using wal = await openMemoryWal({ encoding: json<string>() })
+    const values = Array.from({ length: COMMITS }, (_, n) => String(n % 10).repeat(2 * ENTRY_BYTES))
+    const received: string[] = []
+    const consumer = wal.consumer('retrying')
+    const run = consumer.run(
+      async ([entry]) => {
+        if (received.push(entry!.data) > 1) return
+        while (received.length < COMMITS) await turn()
+        throw new Error('The first call fails after all others')
+      },
+      { concurrency: 2, retry: { minDelayMs: 1 } },
+    )
+    for (const [n, value] of values.entries()) {
+      await wal.append(value, { key: `key-${n}` })
+      while (received.length <= n) await turn()
+    }
+    await consumer.waitForProcessed(COMMITS)
+    await consumer.stop()
+    await run
+
+    expect(received).toEqual([...values, values[0]])
+  })
+
+  test('leaves no bytes of a deleted entry in a reused buffer', async () => {
+    const buffers = countBuffers()
+    await using wal = await openMemoryWal()
+    await using tail = wal.tail()
+    await Promise.all([tail.next(), wal.append('secret'.repeat(20_000), { key: 'user' })])
+    await Promise.all([tail.next(), wal.deleteKey('user', '')])
+
+    const kept: Entry<Buffer>[] = []
+    const feed = wal.readable({ as: 'ndjson', from: 3, to: 3, filter: entry => kept.push(entry) > 0 })
+    await wal.append(Buffer.alloc(100_000))
+    await feed.toArray()
+
+    expect(buffers()).toBe(2)
+    expect(Buffer.from(kept[0]!.data.buffer).includes('secret')).toBe(false)
+  })
 })
 
 describe('SpareMemory', () => {
