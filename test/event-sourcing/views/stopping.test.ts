@@ -1,7 +1,10 @@
-import { firstValueFrom, lastValueFrom } from 'rxjs'
-import { afterEach, beforeEach, expect, test, vi } from 'vitest'
+import { rmSync } from 'node:fs'
+import { firstValueFrom, fromEvent, lastValueFrom, takeUntil } from 'rxjs'
+import { afterEach, beforeEach, expect, onTestFinished, test, vi } from 'vitest'
 import type { WalBase } from '../../../src/core/types/log.js'
+import { ViewShutdown } from '../../../src/core/view-shutdown.js'
 import { ViewStorage } from '../../../src/event-sourcing/views/storage.js'
+import { shareWal } from '../../../src/extensions/shared/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal, json, openWal, type WalOptions } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
@@ -9,6 +12,8 @@ import { systemClock } from '../../../src/util/clock.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { extendLastSaveLimits } from '../../helpers/last-save.js'
+import { CAN_SHARE } from '../../helpers/platform.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 import { turns, walError } from '../../helpers/waiting.js'
 
 const { logger } = fakeLogger()
@@ -151,6 +156,43 @@ test('applies them also if it is unsubscribed before it begins to load', async (
   running.unsubscribe()
   await Promise.all([appended, wal.close()])
   expect(await sumInNextRelease(disk)).toBe(1)
+})
+
+test.runIf(CAN_SHARE)('applies them also if the owner of a shared log hands it over', async () => {
+  const directory = tempDirectory('stopping')
+  onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
+  // The view cannot load its snapshot until the handover waits for it, before or during close().
+  const gate = deferred<void>()
+  for (const wait of ['startingViews', 'stopViews'] as const) {
+    const original = ViewShutdown.prototype[wait]
+    vi.spyOn(ViewShutdown.prototype, wait).mockImplementation(function (this: ViewShutdown) {
+      gate.resolve()
+      return original.call(this)
+    })
+  }
+  const { load } = ViewStorage.prototype
+  vi.spyOn(ViewStorage.prototype, 'load').mockImplementationOnce(function (this: ViewStorage<unknown, unknown>) {
+    return gate.promise.then(() => load.call(this))
+  })
+
+  const options = { logger, encoding: json<string>() }
+  const subscribed = deferred<void>()
+  const shared = await shareWal(directory, {
+    ...options,
+    onOwner(owned, signal) {
+      const states = scan(owned, 1).pipe(takeUntil(fromEvent(signal, 'abort')))
+      subscribed.resolve()
+      return lastValueFrom(states, { defaultValue: undefined })
+    },
+  })
+  await subscribed.promise
+  await shared.append('a')
+  await shared.close()
+
+  const wal = await openWal(directory, options)
+  const state = await firstValueFrom(scan(wal, 1000))
+  await wal.close()
+  expect(state).toEqual({ sum: 1 })
 })
 
 test('gives up such a start if it takes too long for close(), and warns', async () => {
