@@ -1,14 +1,7 @@
-/** What close() must wait for on behalf of views: their starts, their last saves, and the writes that are still running. */
+/** What close() must wait for on behalf of views: first their last saves, and then the writes that are still running. */
 export class ViewShutdown {
-  readonly #beginListeners = new Set<() => Promise<unknown>>()
   readonly #listeners = new Set<() => Promise<void>>()
   #writes: Promise<unknown> = Promise.resolve()
-
-  /** close() awaits `listener` before it begins. The listener must not reject. Returns a function that removes it. */
-  onBegin(listener: () => Promise<unknown>): () => void {
-    this.#beginListeners.add(listener)
-    return () => this.#beginListeners.delete(listener)
-  }
 
   /** close() awaits `listener` after its last commit. The listener must not reject. Returns a function that removes it. */
   onEnd(listener: () => Promise<void>): () => void {
@@ -24,12 +17,7 @@ export class ViewShutdown {
     this.#writes = this.#writes.then(() => write).catch(() => undefined) // The caller receives the error.
   }
 
-  /** Calls the listeners of onBegin(). Returns their promises. */
-  startingViews(): Promise<unknown>[] {
-    return [...this.#beginListeners].map(listener => listener())
-  }
-
-  /** Calls and removes the listeners of onEnd(). Returns their promises. */
+  /** Calls and removes the listeners. Returns their promises. */
   stopViews(): Promise<void>[] {
     const listeners = [...this.#listeners]
     this.#listeners.clear()

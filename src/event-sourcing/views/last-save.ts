@@ -9,8 +9,6 @@ import type { View } from './options.js'
 import type { SaveSchedule } from './save-schedule.js'
 import type { ViewStorage } from './storage.js'
 
-/** How long close() waits, before it begins, for the first state of a view that was stopped while it started. */
-const START_MS = 3000
 /** How long close() waits for a view to start, and then for it to complete an atomic batch. */
 const APPLY_MS = 1000
 /** How long it waits for a view that has started to catch up. */
@@ -33,8 +31,6 @@ export class LastSave<T, State> {
   readonly #saves: SaveSchedule<T, State>
   readonly #releaseFold: () => void
   readonly #started = deferred<void>()
-  /** What the log had accepted when the first subscriber came, or less if the previous run has left entries to this one. */
-  #subscribedIndex: number
   /** Set from the view's first state until it fails. Without it, there is nothing to save. */
   #fold: Fold<T, State> | undefined
   #hasStarted = false
@@ -44,30 +40,23 @@ export class LastSave<T, State> {
   #goal = Infinity
   /** Set while close() waits for the view to catch up. */
   #caughtUp: Deferred<void> | undefined
-  /** Set while the view continues to start without a subscriber. Lets close() begin. */
-  #endLateStart: (() => void) | undefined
 
   /** `releaseFold` is called, possibly several times, once the save no longer needs the fold. */
   constructor(config: LastSaveConfig<T, State>, saves: SaveSchedule<T, State>, releaseFold: () => void) {
     this.#config = config
     this.#saves = saves
     this.#releaseFold = releaseFold
-    this.#subscribedIndex = config.wal.lastIndex
   }
 
   /** Call it before the view emits its first state, at `index`. */
   arm(fold: Fold<T, State>, index: number): void {
     this.#fold = fold
-    // truncateAfter() can remove the goal while the snapshot is being loaded.
-    if (this.#endLateStart !== undefined) this.#goal = Math.min(this.#goal, this.#config.wal.lastIndex)
-    this.#endLateStart?.()
     if (this.#hasStarted && !this.#config.storage.isSavedAt(index)) this.#warn(tooSlow())
   }
 
-  /** Ends the saves of a view that has failed, or has left its start to the next run. */
+  /** Ends the saves of a view that has failed. */
   cancel(): void {
     this.#fold = undefined
-    this.#endLateStart?.()
     this.#start()
   }
 
@@ -83,11 +72,6 @@ export class LastSave<T, State> {
    */
   onUnsubscribe(isFollowing: boolean): void {
     const { wal, view } = this.#config
-    if (this.#mustFinishStarting()) {
-      this.#startLate()
-      return
-    }
-
     const fold = this.#hasStarted || !isFollowing ? undefined : this.#fold
     if (fold === undefined || (fold.latest?.index ?? -1) >= wal.lastIndex) {
       this.#start()
@@ -102,43 +86,9 @@ export class LastSave<T, State> {
     }
   }
 
-  /**
-   * A short job can append and unsubscribe before the view's first state. If nothing was appended meanwhile, the view stops
-   * at once, so that a program can cancel a rebuild. A follower cannot keep its writer from appending after it stops.
-   */
-  #mustFinishStarting(): boolean {
-    const { log } = internalsOf(this.#config.wal)!
-    const isStarting = this.#fold === undefined && !this.#hasStarted
-    return isStarting && log.follower === undefined && log.lastIndex > this.#subscribedIndex
-  }
-
-  /** It needs no copy of the state, because the program has never seen it. */
-  #startLate(): void {
-    const { wal } = this.#config
-    const ended = deferred<void>()
-    const { viewShutdown } = internalsOf(wal)!.consumers
-    const stopDelaying = viewShutdown.onBegin(() => settlesWithin(systemClock, ended.promise, START_MS))
-    this.#goal = wal.lastIndex
-    this.#endLateStart = () => {
-      this.#endLateStart = undefined
-      stopDelaying()
-      ended.resolve()
-    }
-  }
-
-  /**
-   * The next run waits for this save, and its queries must not wait for a commit, which a full disk can delay for hours.
-   * So it takes over the entries that this run leaves out, and applies them even if it is unsubscribed at once.
-   */
-  onNextRun(next: LastSave<T, State>): void {
-    const { committedIndex } = this.#config.wal
-    if (this.#endLateStart !== undefined) {
-      next.#subscribedIndex = this.#subscribedIndex
-      // Cancelled queries would otherwise queue up, each with a load and a save.
-      this.cancel()
-    } else if (!this.#hasStarted && this.#goal > committedIndex) next.#subscribedIndex = committedIndex
-
-    this.#goal = Math.min(this.#goal, committedIndex)
+  /** The next run waits for this save, and its queries must not wait for a commit, which a full disk can delay for hours. */
+  onNextRun(): void {
+    this.#goal = Math.min(this.#goal, this.#config.wal.committedIndex)
     if (this.#publishedIndex >= this.#goal) this.#start()
   }
 
@@ -189,7 +139,6 @@ export class LastSave<T, State> {
       this.#hasStarted = true
       const latest = this.#fold?.latest
       if (latest === undefined) this.#warn(error)
-      this.#endLateStart?.()
       this.#saves.stop(latest && this.#save(latest))
       this.#started.resolve()
     }
@@ -201,8 +150,7 @@ export class LastSave<T, State> {
   }
 
   #warn(error: unknown): void {
-    const hasEntriesToSave = this.#fold !== undefined || this.#endLateStart !== undefined
-    if (!hasEntriesToSave || this.#hasWarned) return
+    if (this.#fold === undefined || this.#hasWarned) return
     this.#hasWarned = true
     const { log, logger } = internalsOf(this.#config.wal)!
     logger?.warn({ log: log.name, view: this.#config.view.name, error }, 'view stopped without saving')

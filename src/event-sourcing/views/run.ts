@@ -64,7 +64,7 @@ export class ScanRun<T, State> {
     const stopDelayingClose = internalsOf(this.#wal)!.consumers.viewShutdown.onEnd(() => this.#lastSave.delayClose())
     this.#storage.hold.setRunning(true)
     try {
-      if (!this.#stopped.signal.aborted) await this.#takeSteps()
+      if (!this.#output.closed) await this.#takeSteps()
     } catch (error) {
       if (isClosing(this.#wal)) await this.#finishClosing(error)
       await this.#fail(error)
@@ -79,8 +79,8 @@ export class ScanRun<T, State> {
   }
 
   /** Call it when another run starts to wait for the end of this one. */
-  onNextRun(next: ScanRun<T, State>): void {
-    this.#lastSave.onNextRun(next.#lastSave)
+  onNextRun(): void {
+    this.#lastSave.onNextRun()
   }
 
   async #takeSteps(): Promise<void> {

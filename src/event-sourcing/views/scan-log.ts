@@ -147,7 +147,7 @@ function shareRuns<T, State>(wal: WalBase<T>, view: View<T, State>) {
     const states = new Observable<StateAt<State> | undefined>(output => {
       const run = new ScanRun({ wal, view, storage }, output)
       // unsubscribe() cannot be awaited, so a run waits for the last save of its predecessor.
-      unfinished?.onNextRun(run)
+      unfinished?.onNextRun()
       unfinished = run
       lastRun = lastRun.then(async () => {
         await outsideCommand(() => run.run())

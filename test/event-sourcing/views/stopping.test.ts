@@ -1,10 +1,6 @@
-import { rmSync } from 'node:fs'
-import { firstValueFrom, fromEvent, lastValueFrom, takeUntil } from 'rxjs'
-import { afterEach, beforeEach, expect, onTestFinished, test, vi } from 'vitest'
+import { firstValueFrom, lastValueFrom } from 'rxjs'
+import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import type { WalBase } from '../../../src/core/types/log.js'
-import { ViewShutdown } from '../../../src/core/view-shutdown.js'
-import { ViewStorage } from '../../../src/event-sourcing/views/storage.js'
-import { shareWal } from '../../../src/extensions/shared/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal, json, openWal, type WalOptions } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
@@ -12,8 +8,6 @@ import { systemClock } from '../../../src/util/clock.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { extendLastSaveLimits } from '../../helpers/last-save.js'
-import { CAN_SHARE } from '../../helpers/platform.js'
-import { tempDirectory } from '../../helpers/temp-directory.js'
 import { turns, walError } from '../../helpers/waiting.js'
 
 const { logger } = fakeLogger()
@@ -123,141 +117,7 @@ test('applies the entries that were not committed yet when its last subscriber l
   expect(await sumInNextRelease(disk)).toBe(2)
 })
 
-/** Subscribes, appends 3 entries and unsubscribes, while the view cannot load its snapshot. */
-async function leaveWhileStarting(options = {}) {
-  const disk = new SimulatedFileSystem()
-  await start(disk, 1).then(({ wal }) => wal.close())
-  const { logger, lines } = fakeLogger()
-  const wal = await openWal('/log', { logger, encoding: json<string>(), fileSystem: disk })
-  const gate = deferred<void>()
-  disk.slow = ({ path }) => (path.startsWith('/log/snapshots') ? gate.promise : undefined)
-  const view = scan(wal, 1, options)
-  const running = view.subscribe(() => expect.fail('The view has started'))
-  await wal.appendBatch(['a', 'b', 'c'])
-  running.unsubscribe()
-  const problems = () => lines.filter(({ level }) => level === 'warn' || level === 'error')
-  return { disk, wal, view, letLoad: gate.resolve, problems }
-}
-
-test('applies the entries that were appended while it started, if its last subscriber leaves before its first state', async () => {
-  const { disk, wal, letLoad, problems } = await leaveWhileStarting()
-  const closed = wal.close()
-  await turns(10)
-  letLoad()
-  await closed
-  expect([await sumInNextRelease(disk), problems()]).toEqual([3, []])
-})
-
-test('applies them also if it is unsubscribed before it begins to load', async () => {
-  const disk = new SimulatedFileSystem()
-  const wal = await openWal('/log', { logger, encoding: json<string>(), fileSystem: disk })
-  const running = scan(wal, 1).subscribe()
-  const appended = wal.append('a')
-  running.unsubscribe()
-  await Promise.all([appended, wal.close()])
-  expect(await sumInNextRelease(disk)).toBe(1)
-})
-
-test.runIf(CAN_SHARE)('applies them also if the owner of a shared log hands it over', async () => {
-  const directory = tempDirectory('stopping')
-  onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
-  // The view cannot load its snapshot until the handover waits for it, before or during close().
-  const gate = deferred<void>()
-  for (const wait of ['startingViews', 'stopViews'] as const) {
-    const original = ViewShutdown.prototype[wait]
-    vi.spyOn(ViewShutdown.prototype, wait).mockImplementation(function (this: ViewShutdown) {
-      gate.resolve()
-      return original.call(this)
-    })
-  }
-  const { load } = ViewStorage.prototype
-  vi.spyOn(ViewStorage.prototype, 'load').mockImplementationOnce(function (this: ViewStorage<unknown, unknown>) {
-    return gate.promise.then(() => load.call(this))
-  })
-
-  const options = { logger, encoding: json<string>() }
-  const subscribed = deferred<void>()
-  const shared = await shareWal(directory, {
-    ...options,
-    onOwner(owned, signal) {
-      const states = scan(owned, 1).pipe(takeUntil(fromEvent(signal, 'abort')))
-      subscribed.resolve()
-      return lastValueFrom(states, { defaultValue: undefined })
-    },
-  })
-  await subscribed.promise
-  await shared.append('a')
-  await shared.close()
-
-  const wal = await openWal(directory, options)
-  const state = await firstValueFrom(scan(wal, 1000))
-  await wal.close()
-  expect(state).toEqual({ sum: 1 })
-})
-
-test('gives up such a start if it takes too long for close(), and warns', async () => {
-  const { wal, letLoad, problems } = await leaveWhileStarting()
-  limitWaitsTo(2)
-  await wal.close()
-  letLoad()
-  expect(problems()).toEqual([unsaved('WAL_TIMEOUT')])
-})
-
-test('reports an error of evolve during such a start, and closes', async () => {
-  const { disk, wal, letLoad, problems } = await leaveWhileStarting({ evolve: () => JSON.parse('') })
-  letLoad()
-  await wal.close()
-  expect(problems()).toMatchObject([{ message: 'view failed', index: 1 }])
-  expect(await sumInNextRelease(disk)).toBe(3000)
-})
-
-test('leaves such a start to the next run, so that cancelled queries do not queue up', async () => {
-  const { disk, wal, view, letLoad, problems } = await leaveWhileStarting()
-  for (const data of 'defgh') {
-    const query = view.subscribe()
-    await wal.append(data)
-    query.unsubscribe()
-  }
-  const load = vi.spyOn(ViewStorage.prototype, 'load')
-  letLoad()
-  await wal.close()
-  expect(load).toHaveBeenCalledOnce()
-  expect([await sumInNextRelease(disk), problems()]).toEqual([8, []])
-})
-
-test('applies the entries of such a start if the next runs are unsubscribed too, with nothing appended', async () => {
-  const { disk, wal, view, letLoad, problems } = await leaveWhileStarting()
-  view.subscribe().unsubscribe()
-  view.subscribe().unsubscribe()
-  letLoad()
-  await wal.close()
-  expect([await sumInNextRelease(disk), problems()]).toEqual([3, []])
-})
-
-test('applies an entry that waits for its commit if the next run is unsubscribed before its first state', async () => {
-  const disk = new SimulatedFileSystem()
-  const { wal, view, running } = await start(disk, 1, { inlineIo: false })
-  const gate = deferred<void>()
-  disk.slow = ({ path }) => (path.endsWith('.wal') ? gate.promise : undefined)
-  const appended = wal.append('a')
-  running.unsubscribe()
-  view.subscribe().unsubscribe()
-  gate.resolve()
-  await Promise.all([appended, wal.close()])
-  expect(await sumInNextRelease(disk)).toBe(1)
-})
-
-test('stops after such a start if truncateAfter() has removed those entries', async () => {
-  const { wal, letLoad } = await leaveWhileStarting()
-  await wal.truncateAfter(1)
-  const stop = vi.spyOn(ViewStorage.prototype, 'saveLast')
-  letLoad()
-  while (stop.mock.calls.length === 0) await turns(1)
-  expect(stop.mock.calls[0]![0]).toMatchObject({ index: 1 })
-  await wal.close()
-})
-
-test('answers a later query while an entry of the last run waits for its commit', async () => {
+test('answers a later query while such an entry waits for its commit', async () => {
   const disk = new SimulatedFileSystem()
   const { wal, view, running } = await start(disk, 1, { inlineIo: false })
   const gate = deferred<void>()
