@@ -10,6 +10,7 @@ const MIB = 1 << 20
 const ENTRY_BYTES = 256
 const TAILS = 100
 const PARKED = 1000
+const ENTRIES_PER_GC = (2 * MIB) / ENTRY_BYTES
 const STATUS = '/proc/self/status'
 /** On Linux, maxRSS is inherited from the test runner and would hide smaller peaks. */
 const peakKib = () =>
@@ -26,6 +27,20 @@ async function aliveBytes() {
   return heapUsed + arrayBuffers
 }
 
+/**
+ * Collects garbage after a fixed amount of work. V8's own schedule depends on the load of the machine, and the garbage
+ * that waits for it moves the peak by 60 MB between runs of the same code.
+ */
+function collectEvery(entries) {
+  let left = entries
+  return count => {
+    left -= count
+    if (left > 0) return
+    left = entries
+    globalThis.gc()
+  }
+}
+
 function payloads(bytes) {
   const pool = Array.from({ length: 1024 }, (_, i) => Buffer.alloc(ENTRY_BYTES, i))
   let left = bytes / ENTRY_BYTES
@@ -39,20 +54,30 @@ function payloads(bytes) {
   })
 }
 
-const wal = await openWal(directory)
+// The warning of a slow sync would become part of the output.
+const ignore = () => {}
+const wal = await openWal(directory, { logger: { debug: ignore, info: ignore, warn: ignore, error: ignore } })
 const results = { startMb: peakMb() }
 
 // Tails that keep up with a bulk write, followed by a replay.
 let delivered = 0
+const onTailed = collectEvery(TAILS * ENTRIES_PER_GC)
+const onReplayed = collectEvery(ENTRIES_PER_GC)
 const stopping = new AbortController()
 const following = Array.from({ length: TAILS }, async () => {
-  for await (const chunk of wal.tail({ from: 'end', signal: stopping.signal }).chunks()) delivered += chunk.length
+  for await (const chunk of wal.tail({ from: 'end', signal: stopping.signal }).chunks()) {
+    delivered += chunk.length
+    onTailed(chunk.length)
+  }
 }).map(tail => tail.catch(() => undefined))
 
 async function writeAndReplay(bytes) {
   await pipeline(payloads(bytes), wal.writable())
   let replayed = 0
-  for await (const chunk of wal.replay().chunks()) replayed += chunk.length
+  for await (const chunk of wal.replay().chunks()) {
+    replayed += chunk.length
+    onReplayed(chunk.length)
+  }
   return replayed
 }
 
