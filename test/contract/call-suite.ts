@@ -61,7 +61,7 @@ export function callSuite(title: string, sizeLimit: () => number, start: Start):
       expect(refusal).toBeInstanceOf(RangeError)
       expect({ ...refusal }).toEqual({ status: 409, details: { seats: ['12A'], next: null } })
       expect([refusal.message, refusal.cause.message]).toEqual(['Sold out', 'No seats'])
-      expect(refusal.stack).toContain('call-suite')
+      expect(refusal.stack).toBe((THROWN['refusal'] as Error).stack)
 
       const conflict = await thrown('wal')
       expect(conflict).toBeInstanceOf(WalError)
