@@ -18,16 +18,8 @@ const program = `
     process.kill(process.pid, 'SIGKILL')
   }, 1000)`
 
-function startThread(): Worker {
-  const started = new Worker(program, { eval: true, workerData: limitSeconds, execArgv: [] })
-  started.on('message', () => started.postMessage(null)).unref()
-  return started
-}
-
-// This module runs again after vi.resetModules(). A thread that it left behind would blame a test that has ended.
-const scope = globalThis as { walrusWatchdog?: Worker }
-scope.walrusWatchdog ??= startThread()
-const thread = scope.walrusWatchdog
+const thread = new Worker(program, { eval: true, workerData: limitSeconds, execArgv: [] })
+thread.on('message', () => thread.postMessage(null)).unref()
 
 /** Names what the watchdog blames. */
 export function setActivity(name: string): void {

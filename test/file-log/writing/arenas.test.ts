@@ -9,9 +9,6 @@ import { ManualClock } from '../../helpers/manual-clock.js'
 import { openLog } from '../../helpers/open-log.js'
 import { until } from '../../helpers/waiting.js'
 
-// Load a new pool. An earlier file in this worker may have left logs open, which keep their arenas.
-vi.hoisted(() => vi.resetModules())
-
 const ALL_ARENAS = wasmCodec!.arenas.length
 
 /** Counts the free WebAssembly arenas. All logs in a thread share them. */

@@ -40,11 +40,7 @@ beforeAll(async () => {
   withWasm = await loadBuild()
   vi.resetModules()
   vi.stubGlobal('WebAssembly', undefined)
-  withoutWasm = await loadBuild().finally(() => {
-    vi.unstubAllGlobals()
-    // The next test file of this worker must not inherit these modules.
-    vi.resetModules()
-  })
+  withoutWasm = await loadBuild().finally(() => vi.unstubAllGlobals())
   expect([withWasm.wasmCodec !== undefined, withoutWasm.wasmCodec !== undefined]).toEqual([true, false])
 }, 120_000)
 
