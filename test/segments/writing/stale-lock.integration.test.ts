@@ -10,12 +10,13 @@ import {
   writeFileSync,
 } from 'node:fs'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, it } from 'vitest'
+import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import type { FileSystem } from '../../../src/core/backend/file-system.js'
 import type { Wal } from '../../../src/core/types/log.js'
 import { trimWal } from '../../../src/extensions/admin/trim.js'
 import { nodeFileSystem } from '../../../src/file-system/node.js'
 import { repairWal } from '../../../src/integrity/repair.js'
+import { systemClock } from '../../../src/util/clock.js'
 import { expectToolsAgree } from '../../helpers/agreement.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, type LogOptions, openLog } from '../../helpers/open-log.js'
@@ -70,12 +71,16 @@ function keepAppending(wal: Wal<string>): () => Promise<{ acknowledged: number; 
   }
 }
 
+/** Time that passes only with the appends of keepAppending(), so that a stalled writer does not look idle. */
+const timeOfAppends = (wal: Wal<string>) => () => 10 * wal.lastIndex
+
 describe('a second writer on another mount of the same files', () => {
   it.each(['always', 'never'] as const)('is rejected while the first writer is active, with sync %s', async sync => {
     const first = await openHere({ sync })
     await first.append('one')
     const stop = keepAppending(first)
-    const error = await walError(openHere({ fileSystem: otherMount }), 'WAL_LOCKED')
+    const clock = { ...systemClock, monotonic: timeOfAppends(first) }
+    const error = await walError(openHere({ fileSystem: otherMount, clock }), 'WAL_LOCKED')
     expect(error.message).toContain(`process ${process.pid}`)
     expect((await stop()).error).toBeUndefined()
     await first.append('still open')
@@ -141,7 +146,9 @@ describe('a deleted or replaced lock file', () => {
     ['trimWal', () => trimWal(directory, { before: 2 })],
     ['repairWal', () => repairWal(directory, { strategy: 'salvage', dryRun: false, output: `${directory}.repaired` })],
   ])('does not admit %s while the writer is active', async (_name, tool) => {
-    const first = await openHere()
+    // On the real clock, the writer would soon notice that its lock is gone, and stop.
+    const first = await openHere({ clock: new ManualClock() })
+    using _time = vi.spyOn(systemClock, 'monotonic').mockImplementation(timeOfAppends(first))
     await first.append('one')
     const stop = keepAppending(first)
     unlinkSync(lockPath())
