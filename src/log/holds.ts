@@ -78,9 +78,9 @@ export function unsavedEntriesError(log: string, index: number, views: readonly 
 }
 
 const SEPARATE_SHIPPER_ADVICE =
-  ' A shipper in another process releases them when it has uploaded them, or within an hour after it has stopped.'
+  ' A shipper in another process releases them when it has uploaded them. If it has stopped, start it, or the archive will lack them. Only if its archive is retired, wait for its hold to end, which takes at most an hour.'
 const RETIRED_READER_ADVICE =
-  ' Only if a reader that is named here will never run again, pass its name to deleteConsumer(), and leave it out of retention.holdForConsumers.'
+  ' Only if a reader that is named here will never run again, remove it from retention.holdForConsumers, and then pass its name to deleteConsumer().'
 
 /**
  * The refusal of a truncateBefore() that would pass the holds of these consumers and shippers.

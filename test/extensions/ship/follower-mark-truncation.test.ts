@@ -47,10 +47,10 @@ describe('the mark of a separate shipper', () => {
     expect(wal.firstIndex).toBe(5)
   })
 
-  it('makes truncateBefore() advise waiting, and not deleteConsumer()', async () => {
+  it('makes truncateBefore() advise starting it, and not deleteConsumer()', async () => {
     const { wal } = await outbox()
     const { message } = await walError(wal.truncateBefore(5), 'WAL_UNSUPPORTED')
-    expect(message).toContain('within an hour after it has stopped')
+    expect(message).toMatch(/If it has stopped, start it.*Only if its archive is retired, wait/)
     expect(message).not.toContain('deleteConsumer')
   })
 
@@ -63,9 +63,9 @@ describe('the mark of a separate shipper', () => {
 
     const { message, heldBy } = await walError(reopened.truncateBefore(6), 'WAL_UNSUPPORTED')
     expect(heldBy).toEqual(["consumer 'api'", 'a shipper'])
-    expect(message).toContain('within an hour after it has stopped')
+    expect(message).toContain('If it has stopped, start it')
     expect(message).toContain(
-      'Only if a reader that is named here will never run again, pass its name to deleteConsumer(), and leave it out of retention.holdForConsumers.',
+      'Only if a reader that is named here will never run again, remove it from retention.holdForConsumers, and then pass its name to deleteConsumer().',
     )
   })
 
