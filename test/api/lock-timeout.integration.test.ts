@@ -1,7 +1,8 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { join } from 'node:path'
-import { expect, it } from 'vitest'
+import { expect, it, onTestFinished, vi } from 'vitest'
+import { nodeFileSystem } from '../../src/file-system/node.js'
 import { realFixtures } from '../helpers/log-fixture.js'
 import { requireTools } from '../helpers/machine.js'
 
@@ -10,7 +11,20 @@ it('openWal() retries a lock that is briefly held without a recorded owner', asy
   requireTools('flock')
   const fixture = realFixtures()()
   await (await fixture.open()).close()
-  const child = spawn('flock', [join(fixture.directory, 'lock'), 'sh', '-c', 'echo held; sleep 0.2'])
+  const child = spawn('flock', [join(fixture.directory, 'lock'), 'sh', '-c', 'echo held; cat'])
+  onTestFinished(() => void child.stdin.end())
   await once(child.stdout, 'data')
+
+  // The child releases the lock between the first attempt and the second.
+  const { lock } = nodeFileSystem
+  const attempts = vi.spyOn(nodeFileSystem, 'lock').mockImplementationOnce(async (...args) => {
+    const held = await lock(...args)
+    child.stdin.end()
+    await once(child, 'exit')
+    return held
+  })
+  onTestFinished(() => attempts.mockRestore())
+
   expect((await fixture.open()).status).toBe('open')
+  expect(attempts).toHaveBeenCalledTimes(2)
 })
