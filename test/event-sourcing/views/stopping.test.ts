@@ -138,11 +138,14 @@ test('stores the checkpoints of consumers while close() waits for a slow save, a
   const onEnd = vi.fn()
   const mailer = wal.consumer('mailer', { checkpointIntervalMs: 3_600_000 })
   const running = mailer.run(() => {}).then(onEnd)
-  for (const data of 'abc') await mailer.waitForProcessed(await wal.append(data))
 
   await using follower = await followWal('/log', { encoding: json<string>(), fileSystem: disk })
   const storedIndex = () => follower.consumers().find(({ name }) => name === 'mailer')?.checkpointIndex
-  expect(storedIndex()).not.toBe(3)
+  // The first checkpoint is written at once, so the others must be processed after it.
+  await wal.append('a')
+  await expect.poll(storedIndex).toBe(1)
+  for (const data of 'bc') await mailer.waitForProcessed(await wal.append(data))
+  expect(storedIndex()).toBe(1)
   const closed = wal.close()
   await expect.poll(storedIndex, { timeout: 10_000 }).toBe(3)
   expect(onEnd).not.toHaveBeenCalled()
