@@ -2,7 +2,7 @@ import { Kvm } from '@nats-io/kv'
 import { expect, it } from 'vitest'
 import { emptyState, encodeControl, startEpoch } from '../../../src/extensions/jetstream/control.js'
 import { FrameWriter, KIND_ENTRIES, parseFrame } from '../../../src/extensions/jetstream/frame.js'
-import { logStreamConfig, openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
+import { logStreamConfig, openFollower, openWriter, patientRequest, uniqueName } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { walError } from '../../helpers/waiting.js'
 
@@ -11,11 +11,11 @@ const nats = oneServer()
 /** Creates a log that consists of one control record with valid checksums. */
 async function logWith(change: object): Promise<string> {
   const name = uniqueName()
-  await nats.nc.request(`$JS.API.STREAM.CREATE.WAL_${name}`, JSON.stringify(logStreamConfig(name)))
+  await patientRequest(nats.nc, `$JS.API.STREAM.CREATE.WAL_${name}`, JSON.stringify(logStreamConfig(name)))
   const writer = { id: '0'.repeat(16), description: '', maxInFlight: 8, claimedAt: 0 }
   const record = { ...emptyState('text', 1).control, epochs: startEpoch([], 1), writer, ...change }
   const [message] = encodeControl(record, { messageBytes: 4096, minMessages: 0, previousSeq: 0 })
-  await nats.nc.request(`wal.${name}.ctl`, message)
+  await patientRequest(nats.nc, `wal.${name}.ctl`, message!)
   return name
 }
 

@@ -14,6 +14,7 @@ import {
   noPeriodicCheck,
   openFollower,
   openWriter,
+  patientRequest,
   startNodes,
   storedData,
   uniqueName,
@@ -37,7 +38,8 @@ async function fixture(connection = nats.nc) {
     name,
     warnings,
     logger: { debug() {}, info() {}, warn, error() {} },
-    publish: (kind: string, data: string | Uint8Array = 'hello') => connection.request(`wal.${name}.${kind}`, data),
+    publish: (kind: string, data: string | Uint8Array = 'hello') =>
+      patientRequest(connection, `wal.${name}.${kind}`, data),
     message: async (seq: number) => Buffer.from((await streams.getMessage(`WAL_${name}`, { seq }))!.data),
     lastSeq: async () => (await streams.info(`WAL_${name}`)).state.last_seq,
     remove: (seq: number) => streams.deleteMessage(`WAL_${name}`, seq),

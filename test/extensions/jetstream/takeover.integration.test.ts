@@ -6,7 +6,14 @@ import type { Wal } from '../../../src/core/types/log.js'
 import { mayBeOfEpoch, startEpoch } from '../../../src/extensions/jetstream/control.js'
 import { existingSubjects } from '../../../src/extensions/jetstream/settings.js'
 import { connectThroughProxy, Gate, intercept } from '../../helpers/jetstream/connections.js'
-import { eventually, noPeriodicCheck, openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
+import {
+  eventually,
+  noPeriodicCheck,
+  openWriter,
+  patientRequest,
+  storedData,
+  uniqueName,
+} from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { range } from '../../helpers/log-fixture.js'
 import { rejection, walError } from '../../helpers/waiting.js'
@@ -82,7 +89,7 @@ it.each(['a claim', 'a stray message'])('fences an append whose place was taken 
 
   const { streams } = await jetstreamManager(nats.nc)
   const { config, state } = await streams.info(`WAL_${name}`)
-  if (kind === 'a stray message') await nats.nc.request(existingSubjects(name, config).control, 'hello')
+  if (kind === 'a stray message') await patientRequest(nats.nc, existingSubjects(name, config).control, 'hello')
   do await openWriter(nats.nc, name)
   while (await streams.getMessage(config.name, { seq: state.last_seq + 1 }))
 

@@ -1,4 +1,4 @@
-import type { NatsConnection } from '@nats-io/nats-core'
+import type { NatsConnection, Payload } from '@nats-io/nats-core'
 import { onTestFinished, vi } from 'vitest'
 import { text } from '../../../src/codec/encodings/encoding.js'
 import {
@@ -56,6 +56,11 @@ export async function storedData(connection: NatsConnection, name: string, optio
 /** Polls without spinning, which would take CPU from the servers. */
 export function eventually<T>(condition: () => T | Promise<T>) {
   return vi.waitUntil(condition, { timeout: 60_000, interval: 10 })
+}
+
+/** For a request that must succeed. The client's default timeout of one second would fail on a machine that stalls. */
+export function patientRequest(connection: NatsConnection, subject: string, payload: Payload) {
+  return connection.request(subject, payload, { timeout: 60_000 })
 }
 
 /** The minimal configuration of a stream that an operator creates for a log. */
