@@ -9,6 +9,7 @@ import {
   eventually,
   logStreamConfig,
   noPeriodicCheck,
+  noRequestTimeout,
   openFollower,
   openWriter,
   uniqueName,
@@ -224,7 +225,7 @@ it('reads the entries of a key concurrently, and entries of one frame with one r
     reads.maxActive = Math.max(reads.maxActive, ++reads.active)
     return send().finally(() => reads.active--)
   })
-  const follower = await openFollower(connection, name)
+  const follower = await openFollower(connection, name, noRequestTimeout)
   expect(await collectData(follower.replay({ key: 'scattered' }))).toEqual(range(1, 100).map(String))
   expect(reads.maxActive).toBeGreaterThan(8)
   reads.total = 0
@@ -248,7 +249,7 @@ it.each([false, true])('reads nearby entries of a key with few requests (reverse
   const name = uniqueName()
   const events = await writeBusyKey(name)
   const connection = await nats.server.connect()
-  const wal = await openWriter(connection, name, noPeriodicCheck)
+  const wal = await openWriter(connection, name, { ...noPeriodicCheck, ...noRequestTimeout })
 
   const { outMsgs } = connection.stats()
   expect(await collectData(wal.replay({ key: 'busy', reverse }))).toEqual(reverse ? events.toReversed() : events)

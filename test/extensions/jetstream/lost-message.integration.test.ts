@@ -5,7 +5,7 @@ import { text } from '../../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../../src/core/types/log.js'
 import type { Cursor } from '../../../src/core/types/reading.js'
 import { openJetStreamWal } from '../../../src/extensions/jetstream/open.js'
-import { logStreamConfig, openWriter } from '../../helpers/jetstream/logs.js'
+import { logStreamConfig, noRequestTimeout, openWriter } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { range } from '../../helpers/log-fixture.js'
 import { rejection, walError } from '../../helpers/waiting.js'
@@ -21,7 +21,7 @@ describe('a message that is missing on all replicas', () => {
   async function openWithGap(name: string): Promise<Wal<string>> {
     const { streams } = await jetstreamManager(nats.nc)
     await streams.add(logStreamConfig(name))
-    const options = { encoding: text(), readCacheBytes: 1, durability: 'quorum' } as const
+    const options = { encoding: text(), readCacheBytes: 1, durability: 'quorum', ...noRequestTimeout } as const
     const intact = await openJetStreamWal(nats.nc, name, options)
     for (const n of range(0, MESSAGES - 1)) await intact.appendBatch(range(1, 3).map(m => `${3 * n + m}`))
     await intact.close()

@@ -34,6 +34,9 @@ export async function startNodes(count: number, options: ServerOptions = {}) {
 /** For a writer that must not learn of a takeover from its periodic check. */
 export const noPeriodicCheck = { reconnectGraceMs: 1e9 }
 
+/** For a test that counts reads. After a direct get has timed out, a log reads single messages from the leader. */
+export const noRequestTimeout = { requestTimeoutMs: 60_000 }
+
 export async function openWriter(connection: NatsConnection, name: string, options: Partial<JetStreamWalOptions> = {}) {
   const role = options.takeOver === false ? { lockTimeoutMs: 0 } : { takeOver: true }
   const wal = await openJetStreamWal(connection, name, { durability: 'quorum', ...role, ...options, encoding: text() })
