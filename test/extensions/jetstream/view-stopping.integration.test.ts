@@ -5,7 +5,7 @@ import type { JetStreamWalOptions } from '../../../src/extensions/jetstream/inde
 import { scanLog } from '../../../src/rxjs.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { intercept } from '../../helpers/jetstream/connections.js'
-import { openFollower, openWriter, startServer, uniqueName } from '../../helpers/jetstream/logs.js'
+import { noPeriodicCheck, openFollower, openWriter, startServer, uniqueName } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { closeWithExtendedLimits } from '../../helpers/last-save.js'
 import { until } from '../../helpers/waiting.js'
@@ -60,7 +60,7 @@ it('closes long before timeoutMs if NATS does not answer for the snapshots, and 
   const connection = intercept(nats.nc, (subject, send) =>
     isDown && subject.includes('WALS_') ? new Promise(() => {}) : send(),
   )
-  const { wal, view, lines } = await start(connection, name, 1, { timeoutMs: 3_600_000 })
+  const { wal, view, lines } = await start(connection, name, 1, { ...noPeriodicCheck, timeoutMs: 3_600_000 })
   await wal.append('a').then(() => firstValueFrom(view))
   isDown = true
   await wal.close()
