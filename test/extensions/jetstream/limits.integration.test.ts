@@ -6,6 +6,7 @@ import type { NatsConnection } from '@nats-io/nats-core'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { text } from '../../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../../src/core/types/log.js'
+import type { JetStreamWalOptions } from '../../../src/extensions/jetstream/index.js'
 import { openJetStream } from '../../../src/extensions/jetstream/open.js'
 import { appendLargest, deadLetterAll, expectLetterOf } from '../../helpers/dead-letters.js'
 import { Gate, intercept, STREAM_FULL, withoutAnnouncements } from '../../helpers/jetstream/connections.js'
@@ -38,6 +39,14 @@ async function fillUp(wal: Wal<string>, bytes: number): Promise<{ pending: Promi
     expect(wal.status).toBe('paused')
     return { pending }
   }
+}
+
+/** The clock of this writer stands still, so a pause ends only when the test calls resume() or frees space through it. */
+async function openWithoutAutomaticRetry(nc: NatsConnection, name: string, options: Partial<JetStreamWalOptions>) {
+  const all = { ...options, durability: 'quorum', encoding: text() } as const
+  const wal = (await openJetStream(nc, name, all, new ManualClock())) as Wal<string, string>
+  onTestFinished(() => wal.close().catch(() => undefined))
+  return wal
 }
 
 describe('a log that reaches max_bytes', () => {
@@ -90,7 +99,10 @@ describe('a log that reaches max_bytes', () => {
   })
 
   it('resumes after the limit is raised', async () => {
-    const { name, wal, pending } = await createFullLog()
+    const name = uniqueName()
+    // resume() would share the result of an automatic retry that has read the old limit.
+    const wal = await openWithoutAutomaticRetry(nats.nc, name, options)
+    const { pending } = await fillUp(wal, 500)
     await (await jetstreamManager(nats.nc)).streams.update(`WAL_${name}`, { max_bytes: 300_000 })
     await wal.resume()
     expect(await pending).toBe(wal.lastIndex)
@@ -122,7 +134,8 @@ describe.each([
   it('pauses, cannot be opened, and resumes when there is space', async () => {
     const { nc } = await startServer(serverOptions)
     const free = await occupy(nc)
-    const wal = await openWriter(nc, 'full', options)
+    // resume() would share the result of an automatic retry that began before there was space.
+    const wal = await openWithoutAutomaticRetry(nc, 'full', options)
     for (const _ of range(1, 7)) await wal.append('x'.repeat(105_000))
     const { pending } = await fillUp(wal, 100)
     expect((await walError(openWriter(nc, 'full', options), 'WAL_NO_SPACE')).message).toContain('raise the limit')
@@ -134,11 +147,8 @@ describe.each([
   it.each(['retry', 'takeover'])('never exposes part of a batch that exceeds the limit, before a %s', async next => {
     const { nc } = await startServer({ ...serverOptions, maxPayload: '128KB' })
     const free = await occupy(nc)
-    // The clock stands still, because an automatic retry would fill the freed space with another part of the batch.
-    const all = { ...options, durability: 'quorum', encoding: text() } as const
-    const first = (await openJetStream(nc, 'full', all, new ManualClock())) as Wal<string, string>
-    onTestFinished(() => first.close().catch(() => undefined))
-    let wal = first
+    // An automatic retry would fill the freed space with another part of the batch.
+    let wal = await openWithoutAutomaticRetry(nc, 'full', options)
     for (const _ of range(1, 5)) await wal.append('x'.repeat(100_000))
     const pending = wal.appendBatch(range(1, 4).map(n => `${n}`.repeat(100_000))).catch(error => error)
     await eventually(() => wal.status !== 'open')
