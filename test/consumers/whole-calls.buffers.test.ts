@@ -317,7 +317,8 @@ describe('seek() during a run', () => {
     expect(value?.index).toBe(1)
     await reopened.close()
     for (const finish of inFlight) finish()
-    await running.catch(() => undefined)
+    // Both reject if they reach the crashed disk.
+    await Promise.allSettled([running, wal.close()])
   })
 
   it('ignores a checkpoint or an error from a call that started before it', async () => {
