@@ -276,7 +276,7 @@ it.each(['appends', 'batches'])('loads 100 events of a key with under 2 MB after
       ? wal.appendEntries(events)
       : Promise.all(events.map(({ data, key }) => wal.append(data, { key }))))
   const connection = await nats.server.connect()
-  const follower = await openFollower(connection, name)
+  const follower = await openFollower(connection, name, noRequestTimeout)
   await follower.version('account-7')
   const { inBytes } = connection.stats()
   expect(await collectData(follower.replay({ key: 'account-7' }))).toHaveLength(100)
