@@ -3,7 +3,7 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { type JetStreamWalOptions, openJetStreamWal } from '../../../src/extensions/jetstream/index.js'
 import { health, json } from '../../../src/index.js'
 import { connectThroughProxy, Gate, intercept, withoutAnnouncements } from '../../helpers/jetstream/connections.js'
-import { eventually, noPeriodicCheck } from '../../helpers/jetstream/logs.js'
+import { eventually, noPeriodicCheck, withPatientLivenessChecks } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { setWait } from '../../helpers/shared/test-service.js'
 import { walError } from '../../helpers/waiting.js'
@@ -174,7 +174,7 @@ describe('a standby', () => {
 
   it("takes over when the owner's connection has closed, and ends the calls to it", async () => {
     const ofOwner = await nats.server.connect()
-    const { standby, runs, checks } = await startPair({ ofOwner })
+    const { standby, runs, checks } = await startPair({ ofOwner, ofStandby: withPatientLivenessChecks(nats.nc) })
     await standby.call('add', 'a', 1)
     const lost = walError(standby.call('addAfterGate', 'a', 2), 'WAL_OUTCOME_UNKNOWN')
     await eventually(() => runs.includes('waiting'))

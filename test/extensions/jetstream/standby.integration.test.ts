@@ -7,7 +7,13 @@ import { existingSubjects } from '../../../src/extensions/jetstream/settings.js'
 import { text } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { Gate, intercept } from '../../helpers/jetstream/connections.js'
-import { eventually, openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
+import {
+  eventually,
+  openWriter,
+  storedData,
+  uniqueName,
+  withPatientLivenessChecks,
+} from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { range } from '../../helpers/log-fixture.js'
 import { rejection, walError } from '../../helpers/waiting.js'
@@ -122,7 +128,7 @@ it("takes over without the grace period when the writer's connection closes", as
   const name = uniqueName()
   const connection = await nats.server.connect()
   await (await openWriter(connection, name)).append('a')
-  const standby = startStandby(name, { reconnectGraceMs: 1e9 })
+  const standby = startStandby(name, { reconnectGraceMs: 1e9 }, withPatientLivenessChecks(nats.nc))
   await standby.checked(2)
   await connection.close()
   expect(await (await standby.opening).append('b')).toBe(2)

@@ -8,6 +8,7 @@ import {
   openJetStreamWal,
 } from '../../../src/extensions/jetstream/index.js'
 import { collectData } from '../log-fixture.js'
+import { intercept } from './connections.js'
 import { freePort, NatsServer, type ServerOptions } from './server.js'
 
 let logCount = 0
@@ -64,6 +65,13 @@ export function eventually<T>(condition: () => T | Promise<T>) {
 /** For a request that must succeed. The client's default timeout of one second would fail on a machine that stalls. */
 export function patientRequest(connection: NatsConnection, subject: string, payload: Payload) {
   return connection.request(subject, payload, { timeout: 60_000 })
+}
+
+/** A standby's connection whose liveness checks outlast a stall. After a timeout, it would wait for the grace period. */
+export function withPatientLivenessChecks(connection: NatsConnection): NatsConnection {
+  return intercept(connection, (subject, send) =>
+    subject.includes('.writer') ? patientRequest(connection, subject, '') : send(),
+  )
 }
 
 /** The minimal configuration of a stream that an operator creates for a log. */
