@@ -32,7 +32,7 @@ export class NatsCluster {
   static async start({ isolated = false, running = true, clients = [] as string[] } = {}): Promise<NatsCluster> {
     const ports = new Map<string, number>()
     for (const port of PORTS) ports.set(port, await freePort())
-    const networks = isolated ? new Networks([...NAMES, ...clients]) : undefined
+    const networks = isolated ? new Networks([...NAMES, ...clients], await freePort()) : undefined
     const cluster = new NatsCluster(tempDirectory('cluster'), ports, networks)
     if (running) for (const name of NAMES) cluster.startNode(name)
     return cluster

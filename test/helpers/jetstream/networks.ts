@@ -9,12 +9,16 @@ const networks: readonly Network[] = ['servers', 'clients']
 /** One network namespace per server, connected by bridges in another namespace. Requires root and iproute2. */
 export class Networks {
   readonly #names: readonly string[]
-  readonly #prefix = `wal${process.pid % 10_000}`
-  readonly #subnet = `10.${200 + (process.pid % 50)}`
+  readonly #prefix: string
+  readonly #subnets: Record<Network, string>
 
-  constructor(names: readonly string[]) {
+  /** `id` is from freePort(), so that no other cluster on this machine gets the same names or the same route. */
+  constructor(names: readonly string[], id: number) {
     requireRoot('ip')
     this.#names = names
+    this.#prefix = `wal${id}`
+    // Only the network of the clients is visible outside the namespaces.
+    this.#subnets = { servers: '10.0.1', clients: `10.${128 + (id >> 8)}.${id & 255}` }
     try {
       this.#create()
     } catch (error) {
@@ -34,7 +38,7 @@ export class Networks {
     const hostLink = `${this.#prefix}h`
     ip('link', 'add', hostLink, 'type', 'veth', 'peer', 'name', 'test', 'netns', hub)
     ip('-n', hub, 'link', 'set', 'test', 'master', 'clients', 'up')
-    ip('address', 'add', `${this.#subnet}.2.250/24`, 'dev', hostLink)
+    ip('address', 'add', `${this.#subnets.clients}.250/24`, 'dev', hostLink)
     ip('link', 'set', hostLink, 'up')
   }
 
@@ -64,7 +68,7 @@ export class Networks {
   }
 
   address(name: string, network: Network): string {
-    return `${this.#subnet}.${networks.indexOf(network) + 1}.${this.#names.indexOf(name) + 1}`
+    return `${this.#subnets[network]}.${this.#names.indexOf(name) + 1}`
   }
 
   /** Runs a command in the server's namespace. */
