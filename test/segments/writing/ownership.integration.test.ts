@@ -340,7 +340,8 @@ describe('a writer', () => {
 
   it('loses no entries of either log if a new log is created at its old path', async () => {
     const options = { rotation: { maxEntries: 3 } }
-    const old = await openHere(options)
+    // A periodic check could notice the move before the new log has a writer to name.
+    const old = await openHere({ ...options, clock: new ManualClock() })
     await old.appendBatch(['old 1', 'old 2', 'old 3'])
     renameSync(directory, join(base, 'elsewhere'))
     const fresh = await openHere(options)
