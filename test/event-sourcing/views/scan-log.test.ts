@@ -475,7 +475,7 @@ test('without retention, keeps running on a full disk, but does not start withou
   await centsOf(view)
   await wal.appendBatch(sales(5))
   fileSystem.capacityBytes = 0
-  await vi.waitFor(() => expect(warn).toHaveBeenCalledWith(expect.anything(), 'no space left, snapshot postponed'))
+  await expect.poll(() => warn).toHaveBeenCalledWith(expect.anything(), 'no space left, snapshot postponed')
   expect(await centsOf(view)).toBe(5)
 
   running.unsubscribe()
