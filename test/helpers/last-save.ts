@@ -1,16 +1,11 @@
-import { vi } from 'vitest'
-import { systemClock } from '../../src/util/clock.js'
+import { extendTimers } from './extend-timers.js'
 
-const { setTimer } = systemClock
 /** How long close() waits for a view to apply entries, and for a remote save. See src/event-sourcing/views/last-save.ts. */
 const LIMITS_MS = [1000, 3000]
 
 /** Gives a view a minute for each step of its last save, so that a machine that stalls still saves. Restore the result. */
 export function extendLastSaveLimits() {
-  return vi.spyOn(systemClock, 'setTimer').mockImplementation((callback, delayMs, options) => {
-    const isLimit = options?.keepAlive && LIMITS_MS.includes(delayMs)
-    return setTimer(callback, isLimit ? 60_000 : delayMs, options)
-  })
+  return extendTimers((delayMs, keepAlive) => keepAlive && LIMITS_MS.includes(delayMs))
 }
 
 /** Extends the limits only during close(), because other timers can have the same delays. */

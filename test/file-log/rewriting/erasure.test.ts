@@ -8,8 +8,8 @@ import type { FileLog } from '../../../src/file-log/file-log.js'
 import type { Progress } from '../../../src/index.js'
 import { HOLD_PATIENCE_MS } from '../../../src/log/holds.js'
 import { NEW_KEY_TABLE_NAME } from '../../../src/segments/model/name.js'
-import { type Clock, systemClock } from '../../../src/util/clock.js'
 import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
+import { extendTimers } from '../../helpers/extend-timers.js'
 import { closeAfterEach, directory, type LogOptions, openLog } from '../../helpers/open-log.js'
 import { segmentsIn } from '../../helpers/small-log.js'
 import { turns } from '../../helpers/waiting.js'
@@ -158,10 +158,8 @@ describe('holds', () => {
 
   it('stores the first checkpoint of a listed consumer, and so erases what it has processed', async () => {
     // A machine that stalls must not use up the time for which compact() waits for the write.
-    const setTimer: Clock['setTimer'] = (callback, delayMs, options) =>
-      systemClock.setTimer(callback, delayMs === HOLD_PATIENCE_MS ? 60_000 : delayMs, options)
-    const retention = { maxBytes: 1 << 30, holdForConsumers: ['search'] }
-    const { wal } = await deletedLog({ retention, clock: { ...systemClock, setTimer } })
+    using _timers = extendTimers(delayMs => delayMs === HOLD_PATIENCE_MS)
+    const { wal } = await deletedLog({ retention: { maxBytes: 1 << 30, holdForConsumers: ['search'] } })
     const { store } = CheckpointDirectory.prototype
     // As on a real disk, the write is still in flight when the consumer has caught up.
     const slowStore = vi.spyOn(CheckpointDirectory.prototype, 'store').mockImplementation(async function (
