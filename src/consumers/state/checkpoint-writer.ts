@@ -18,7 +18,8 @@ export interface CheckpointWriterConfig extends DurableLimitConfig {
  * Brings the store up to the `Checkpoint` in memory, and handles the writes that fail.
  *
  * A write never changes the position in memory, even if it fails. #onError() decides whether it is retried, and
- * `WriteQueue` when. Retries stop at end(), and in some cases at close(). Every operation on the store goes through the queue.
+ * `WriteQueue` decides when. Retries stop at end(). They also stop at close() if another process may continue the consumer.
+ * Every operation on the store goes through the queue.
  */
 export class CheckpointWriter {
   /** See `RunHooks.beforeCheckpoint`. */
@@ -224,9 +225,12 @@ export class CheckpointWriter {
   /**
    * Keeps the error of a write, and plans a retry after an I/O error or a full disk.
    *
-   * An idle or closed consumer has no other reason to write again. Its old checkpoint would hold back retention, a missing
-   * one would hold nothing after a crash, and its next entry would stop the run with an error whose cause has long passed.
-   * A projection retries after any error by itself, in `ViewRun`.
+   * An idle or closed consumer has no other reason to write again. Without a retry:
+   * - its old checkpoint would hold back retention,
+   * - a missing checkpoint would hold nothing after a crash, and
+   * - its next entry would stop the run with an error whose cause has long passed.
+   *
+   * A projection, which has several writers, retries after any error by itself, in `ViewRun`.
    */
   #onError(error: unknown): void {
     this.error = error
