@@ -4,7 +4,7 @@
  * The hint only adds entries that are known to be done. Every function here may therefore drop it or make it end
  * earlier, which repeats entries. None may remove a head and keep the end, which would skip the entries of that key.
  */
-import { type Hint, isPosition, type LogEpoch, type Position, positionAt } from '../core/position.js'
+import { type Hint, isPosition, type LogEpoch, type Position, positionAt, survivingIndex } from '../core/position.js'
 import { either, isCount, listOf, shapeOf } from '../util/shape.js'
 
 const hasHintShape = /* @__PURE__ */ shapeOf<Hint>({
@@ -51,10 +51,7 @@ export function hintUpTo(hint: Hint, index: number, epochs: readonly LogEpoch[])
 /** If the log does not know the position's epoch, it cannot tell where the two histories diverged. */
 function sharedHistoryEnd({ epochCounter, epochId }: Position, epochs: readonly LogEpoch[]): number {
   if (!epochs.some(({ counter, id }) => counter === epochCounter && id === epochId)) return 0
-
-  let end = Infinity
-  for (const { counter, startIndex } of epochs) if (counter > epochCounter) end = Math.min(end, startIndex - 1)
-  return end
+  return survivingIndex({ counter: epochCounter }, epochs)
 }
 
 /*

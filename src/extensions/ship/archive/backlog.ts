@@ -15,10 +15,11 @@
  * The manifest counts an erasure after its deletions are visible, and before its first stub is written. So a state with
  * the count that was read after some bytes has the deletions for all of their stubs.
  */
+import { survivingIndex } from '../../../core/position.js'
 import type { DurableState } from '../../../segments/follower/durable-state.js'
 import type { Archive, EntryRange } from './archive.js'
 import type { Extent, RestorePoint } from './object.js'
-import { commonHistory, groupBySegment, survivingIndex } from './plan.js'
+import { commonHistory, groupBySegment } from './plan.js'
 
 /** Tracks how the uploads since the last complete point relate to the shipped state. */
 export class Backlog {

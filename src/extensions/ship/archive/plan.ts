@@ -1,5 +1,7 @@
 // Works out which extents make up a state of the log, and which entries a hole in the archive affects.
+
 import type { Epoch } from '../../../codec/record/format.js'
+import { survivingIndex } from '../../../core/position.js'
 import { bisect } from '../../../util/arrays.js'
 import { type Archive, type EntryRange, type Hole, hasEntries, type LocatedExtent, objectName } from './archive.js'
 import { type Extent, HEADER_BYTES, type RestorePoint, type SegmentRef, tryDecodeHeader } from './object.js'
@@ -64,14 +66,6 @@ export function isContiguous(extents: readonly Extent[]): boolean {
 /** The index before which the extents of a segment may have stubs in place of truncated entries, or 0 if they have none. */
 export function truncatedBefore(extents: readonly Extent[]): number {
   return extents.findLast(({ firstIndex, stubsBefore = 0 }) => stubsBefore > firstIndex)?.stubsBefore ?? 0
-}
-
-/** The highest index written up to `epoch` that no later epoch has truncated. */
-export function survivingIndex(epoch: Pick<Epoch, 'counter'>, epochs: readonly Epoch[]): number {
-  let index = Infinity
-  for (let i = epochs.length - 1; i >= 0 && epochs[i]!.counter > epoch.counter; i--)
-    index = Math.min(index, epochs[i]!.startIndex - 1)
-  return index
 }
 
 /** The newest epoch that a point has in common with a log, and the index up to which their histories agree. */

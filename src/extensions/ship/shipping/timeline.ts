@@ -1,7 +1,7 @@
 import type { Epoch } from '../../../codec/record/format.js'
+import { survivingIndex } from '../../../core/position.js'
 import type { Clock } from '../../../util/clock.js'
 import type { CommitSample, RestorePoint } from '../archive/object.js'
-import { survivingIndex } from '../archive/plan.js'
 import { addToSetbacks, MAX_CLOCK_SKEW_MS } from '../archive/setbacks.js'
 
 const MAX_SAMPLES = 256
