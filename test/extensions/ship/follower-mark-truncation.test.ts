@@ -2,31 +2,37 @@ import { readdirSync, renameSync } from 'node:fs'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { trimWal } from '../../../src/extensions/admin/index.js'
 import { directoryStore, shipWal, verifyArchive } from '../../../src/extensions/ship/index.js'
-import { followWal, openWal, text } from '../../../src/index.js'
+import { followWal, openWal, text, type Wal } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { walError } from '../../helpers/waiting.js'
 
-/** An outbox that has delivered four entries, and whose separate shipper has stopped after the first. */
-async function outbox() {
+async function emptyOutbox() {
   const [directory, store] = [tempDirectory('log'), directoryStore(tempDirectory('archive'))]
   const options = { encoding: text(), logger: fakeLogger().logger }
   const retention = { maxBytes: 2 ** 22, holdForConsumers: ['api'], deleteConsumed: true }
   const wal = await openWal(directory, { ...options, retention })
   onTestFinished(() => wal.close())
-  void wal.consumer('api', { checkpointIntervalMs: 1 }).run(() => {})
 
   async function ship() {
     await using follower = await followWal(directory, options)
     await (await shipWal(follower, store, { logger: options.logger })).close()
   }
+  return { directory, options, wal, store, ship }
+}
+
+/** An outbox that has delivered four entries, and whose separate shipper has stopped after the first. */
+async function outbox() {
+  const log = await emptyOutbox()
+  const { wal, ship } = log
+  void wal.consumer('api', { checkpointIntervalMs: 1 }).run(() => {})
   await wal.append('a')
   await ship()
   for (const data of 'bcd') {
     await wal.rotate()
     await wal.waitForProcessed('api', await wal.append(data))
   }
-  return { directory, options, wal, store, ship }
+  return log
 }
 
 describe('the mark of a separate shipper', () => {
@@ -96,5 +102,56 @@ describe('the mark of a separate shipper', () => {
     renameSync(`${directory}/consumers/${mark}`, `${directory}/consumers/${mark.replace(/\d+$/, '1')}`)
     await wal.truncateBefore(5)
     expect(wal.firstIndex).toBe(5)
+  })
+})
+
+describe.each([
+  ['truncateAfter()', 2, (wal: Wal<string>) => wal.truncateAfter(1)],
+  ['reset()', 1, (wal: Wal<string>) => wal.reset(1)],
+])('the mark of a separate shipper, after %s has replaced shipped entries', (_, firstReplaced, removeEntries) => {
+  async function fillToFour(wal: Wal<string>) {
+    while (wal.lastIndex < 4) {
+      await wal.append('entry')
+      await wal.rotate()
+    }
+  }
+
+  /** The mark is at entry 4, and the consumer has processed the new entry 4. */
+  async function replaced() {
+    const log = await emptyOutbox()
+    const { wal, ship } = log
+    await fillToFour(wal)
+    await ship()
+    await removeEntries(wal)
+    await fillToFour(wal)
+
+    const api = wal.consumer('api')
+    void api.run(() => {})
+    await api.waitForProcessed(4)
+    await api.checkpoint()
+    return log
+  }
+
+  it('makes truncateBefore() reject until the new entries are shipped', async () => {
+    const { wal, ship } = await replaced()
+    await walError(wal.truncateBefore(5), 'WAL_UNSUPPORTED')
+    await ship()
+    await wal.truncateBefore(5)
+    expect(wal.firstIndex).toBe(5)
+  })
+
+  it('keeps the new entries from keepHeld: true and from deleteConsumed', async () => {
+    const { wal, store, ship } = await replaced()
+    await wal.truncateBefore(5, { keepHeld: true })
+    await wal.close()
+    expect(wal.firstIndex).toBe(firstReplaced)
+    await ship()
+    expect(await verifyArchive(store)).toMatchObject({ gaps: [], lastIndex: 4 })
+  })
+
+  it('keeps the new entries from a trim', async () => {
+    const { wal, directory } = await replaced()
+    await wal.close()
+    expect(await trimWal(directory, { before: 4 })).toMatchObject({ firstIndex: firstReplaced })
   })
 })
