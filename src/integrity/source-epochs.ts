@@ -1,8 +1,9 @@
 import type { Epoch, Format } from '../codec/record/format.js'
 import type { FileSystem } from '../core/backend/file-system.js'
+import { survivingIndex } from '../core/position.js'
 import { mergeEpochs } from '../segments/model/epoch.js'
 import { readEpochs } from '../segments/reading/epoch-records.js'
-import { maximum, minimum } from '../util/arrays.js'
+import { maximum } from '../util/arrays.js'
 import type { LogExamination } from './examine.js'
 import type { RepairPlan } from './repair-plan.js'
 import type { SegmentResult } from './verify-segment.js'
@@ -44,8 +45,7 @@ export function withoutTruncatedEntries(
     const { target, audit } = result
     const own = readSegmentEpochs(fs, examined.survey.format, result).map(({ counter }) => counter)
     if (target.knownEnd !== undefined || audit.corruptions.length > 0 || own.length === 0) continue
-    const later = epochs.filter(({ counter }) => counter > maximum(own))
-    ends.set(target.path, minimum(later.map(({ startIndex }) => startIndex - 1)))
+    ends.set(target.path, survivingIndex({ counter: maximum(own) }, epochs))
   }
   const sources = plan.sources
     .map(source => ({ ...source, lastIndex: Math.min(source.lastIndex, ends.get(source.path) ?? source.lastIndex) }))

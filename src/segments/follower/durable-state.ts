@@ -3,6 +3,7 @@ import type { DurableWatermark, Manifest } from '../../codec/metadata/manifest.j
 import type { Epoch, Format } from '../../codec/record/format.js'
 import type { FileSystem } from '../../core/backend/file-system.js'
 import { WalError } from '../../core/errors.js'
+import { survivingIndex } from '../../core/position.js'
 import { isMissing } from '../../file-system/errno.js'
 import { syncDirectory } from '../../file-system/sync-directory.js'
 import { maximum, minimum } from '../../util/arrays.js'
@@ -354,8 +355,7 @@ export function commonIndex(before: DurableState, after: DurableState): number {
   if (after.epochs[0]!.counter > last.counter) return 0
   // An epoch without entries can disappear with its segment.
   if (same === undefined && divergedEpochs(before, after).length > 0) return commonWithDiverged(before, after)
-  const since = after.epochs.filter(epoch => epoch.counter > last.counter)
-  return minimum([Number.POSITIVE_INFINITY, ...since.map(epoch => epoch.startIndex - 1)])
+  return survivingIndex(last, after.epochs)
 }
 
 /**
@@ -380,9 +380,7 @@ export async function includeRecoveredCommits(
 /** Handles a log that was replaced by a copy from an earlier epoch. */
 function commonIndexAfterRollback(before: DurableState, after: DurableState): number {
   if (divergedEpochs(before, after).length > 0) return commonWithDiverged(before, after)
-  const newest = after.epochs.at(-1)!.counter
-  const later = before.epochs.filter(({ counter }) => counter > newest)
-  const common = minimum([after.lastIndex, ...later.map(({ startIndex }) => startIndex - 1)])
+  const common = Math.min(after.lastIndex, survivingIndex(after.epochs.at(-1)!, before.epochs))
   const { lastIndex } = before
   if (common >= lastIndex) return Number.POSITIVE_INFINITY
   const cause = replacedError(after, `is older than the log followed so far: it ends before entry ${common + 1}`, {
