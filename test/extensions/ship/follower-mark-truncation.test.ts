@@ -116,6 +116,13 @@ describe.each([
     }
   }
 
+  async function processFour(wal: Wal<string>) {
+    const api = wal.consumer('api')
+    void api.run(() => {})
+    await api.waitForProcessed(4)
+    await api.checkpoint()
+  }
+
   /** The mark is at entry 4, and the consumer has processed the new entry 4. */
   async function replaced() {
     const log = await emptyOutbox()
@@ -124,11 +131,7 @@ describe.each([
     await ship()
     await removeEntries(wal)
     await fillToFour(wal)
-
-    const api = wal.consumer('api')
-    void api.run(() => {})
-    await api.waitForProcessed(4)
-    await api.checkpoint()
+    await processFour(wal)
     return log
   }
 
@@ -136,6 +139,22 @@ describe.each([
     const { wal, ship } = await replaced()
     await walError(wal.truncateBefore(5), 'WAL_UNSUPPORTED')
     await ship()
+    await wal.truncateBefore(5)
+    expect(wal.firstIndex).toBe(5)
+  })
+
+  it('lets truncateBefore() pass as soon as a running shipper has flushed the new entries', async () => {
+    const { wal, directory, options, store } = await emptyOutbox()
+    await fillToFour(wal)
+    await using follower = await followWal(directory, options)
+    await using shipper = await shipWal(follower, store, { logger: options.logger })
+    await shipper.flush()
+
+    await removeEntries(wal)
+    await fillToFour(wal)
+    await processFour(wal)
+    await follower.catchUp()
+    await shipper.flush()
     await wal.truncateBefore(5)
     expect(wal.firstIndex).toBe(5)
   })
