@@ -280,9 +280,10 @@ export class Reading<T> {
   /** Whether truncateBefore() deleted this entry after an append that follows both the call and the end of the read. */
   #lacksReplacement({ index, endAtTruncation = 0 }: Appended, entries: Appended[]): boolean {
     const { live, from, to = Infinity, key } = this.#request
-    // If timestamps are out of order, the log cannot tell that the read would have started earlier.
+    // If timestamps are out of order, the log cannot tell that the read would have started earlier. This entry itself can
+    // be the older one that remained at the start of the read, and that a second truncation has deleted since.
     const isOlder = (later: Appended) => typeof from === 'object' && later.timestamp < from.timestamp
-    if (entries.some(later => later.index > index && isOlder(later))) return false
+    if (entries.some(later => later.index >= index && isOlder(later))) return false
 
     const horizon = Math.max(this.#latestEnd, live ? to : 0)
     const tooNew = entries.filter(entry => entry.index > horizon && entry.index <= endAtTruncation)
