@@ -285,7 +285,8 @@ export class Reading<T> {
     const isOlder = (later: Appended) => typeof from === 'object' && later.timestamp < from.timestamp
     if (entries.some(later => later.index >= index && isOlder(later))) return false
 
-    const horizon = Math.max(this.#latestEnd, live ? to : 0)
+    // The replay of a replaced key goes on to the new value, and so beyond its end at the call.
+    const horizon = Math.max(this.#latestEnd, live ? to : 0, this.#delivered.at(-1)?.index ?? 0)
     const tooNew = entries.filter(entry => entry.index > horizon && entry.index <= endAtTruncation)
     return tooNew.some(entry => key === undefined || entry.key === key)
   }
