@@ -1,3 +1,4 @@
+import { AsyncResource } from 'node:async_hooks'
 import { concat, defer, EMPTY, from, ignoreElements, Observable, type Subscriber } from 'rxjs'
 import type { LogBackend } from '../../core/backend/log.js'
 import { internalsOf } from '../../core/internals.js'
@@ -110,6 +111,15 @@ interface Audience<State> {
 }
 const SERVED = -1
 
+/** The async context of each subscriber that its subscription has not finished. A run has that of whoever started it. */
+const contexts = /* @__PURE__ */ new WeakMap<object, AsyncResource>()
+
+function inContextOf(subscriber: object, notify: () => void): void {
+  const context = contexts.get(subscriber)
+  if (context === undefined) outsideCommand(notify)
+  else context.runInAsyncScope(outsideCommand, undefined, notify)
+}
+
 /**
  * The first subscriber starts a run, and the last one stops it. One that joins gets the latest state, if that is still
  * valid. Each query subscribes, so this uses no operators, which took most of its time.
@@ -127,7 +137,7 @@ function shareRuns<T, State>(wal: WalBase<T>, view: View<T, State>) {
     // truncateAfter() can remove the goal while the snapshot is being loaded.
     if (latest === undefined || goal === undefined || latest.index < Math.min(goal, acknowledgedIndex(log))) return
     goals.set(subscriber, SERVED)
-    outsideCommand(() => subscriber.next(latest.state))
+    inContextOf(subscriber, () => subscriber.next(latest.state))
   }
 
   function start(): Audience<State> {
@@ -136,8 +146,8 @@ function shareRuns<T, State>(wal: WalBase<T>, view: View<T, State>) {
       current = undefined // Before retry() subscribes again.
       updates.onRunEnd()
       for (const [subscriber, goal] of audience.goals) {
-        if (error === undefined && goal === SERVED) subscriber.complete()
-        else subscriber.error(error === undefined ? closedError(wal) : error.reason)
+        if (error === undefined && goal === SERVED) inContextOf(subscriber, () => subscriber.complete())
+        else inContextOf(subscriber, () => subscriber.error(error === undefined ? closedError(wal) : error.reason))
       }
     }
     const next = (latest: StateAt<State> | undefined) => {
@@ -168,6 +178,7 @@ function shareRuns<T, State>(wal: WalBase<T>, view: View<T, State>) {
     audience.goals.set(subscriber, acknowledgedIndex(log))
     serve(audience, subscriber)
     if (!subscriber.closed) {
+      contexts.set(subscriber, new AsyncResource('WalView'))
       refProcess()
       subscriber.add(() => unrefProcess())
     }
