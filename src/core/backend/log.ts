@@ -62,9 +62,9 @@ export interface LogReader<T> {
   readonly events: EventEmitter<WalEvents>
   /**
    * Resolves once `committedIndex >= index`. Callers that wait for the same commit share one promise. A caller that may
-   * give up passes its `signal`, so that the log rejects and forgets the wait.
+   * give up passes its `signal`, so that the log rejects and forgets the wait. `isPatient` lets that commit start later.
    */
-  committed(index: number, signal?: AbortSignal): Promise<void>
+  committed(index: number, signal?: AbortSignal, isPatient?: boolean): Promise<void>
   /** Resolves once `durableIndex >= index`. Starts a sync if necessary, which `signal` does not interrupt. */
   durable(index: number, signal?: AbortSignal): Promise<void>
   /** Opens a cursor. Validates `from` synchronously: throws WAL_INDEX_OUT_OF_RANGE, WAL_TRUNCATED or WAL_CLOSED. */
