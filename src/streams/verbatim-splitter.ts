@@ -11,6 +11,8 @@ interface VerbatimOptions extends SplitterOptions {
   lossy?: boolean | undefined
   /** Set if a schema checks the value of each line, whose bytes must then hold nothing that the value lacks. */
   repeatsName?: ((json: string, value: unknown) => boolean) | undefined
+  /** Whether every line gets parsed anyway. */
+  needsValues?: boolean | undefined
   /** Spares most JSON lines the parser. */
   jsonChecker?: (bytes: Buffer) => JsonChecker
 }
@@ -22,6 +24,7 @@ const MAX_REUSED_BYTES = 256 << 10
 export class VerbatimSplitter extends LineSplitter {
   readonly #isJson: boolean
   readonly #lossy: boolean
+  readonly #needsValues: boolean
   readonly #repeatsName: VerbatimOptions['repeatsName']
   readonly #jsonChecker: VerbatimOptions['jsonChecker']
   /** See allocate(). */
@@ -32,6 +35,7 @@ export class VerbatimSplitter extends LineSplitter {
     super(options)
     this.#isJson = options.as === 'json'
     this.#lossy = options.lossy ?? false
+    this.#needsValues = options.needsValues ?? false
     this.#repeatsName = options.repeatsName
     this.#jsonChecker = options.jsonChecker
   }
@@ -67,8 +71,8 @@ export class VerbatimSplitter extends LineSplitter {
     const isJson = this.#isJson
     // In Latin-1, the position of a character is that of its byte.
     const text = bytes.toString('latin1')
-    const hasSchema = this.#repeatsName !== undefined
-    const canParseText = hasSchema && isAscii(bytes)
+    const needsValues = this.#needsValues
+    const canParseText = needsValues && isAscii(bytes)
     const checkJson = this.#jsonChecker?.(bytes)
 
     for (let start = 0; start < text.length; this.lineNumber++) {
@@ -77,7 +81,7 @@ export class VerbatimSplitter extends LineSplitter {
       const line = new BufferView(buffer, byteOffset + start, end - start)
       if (end - start > this.maxLineBytes) {
         this.divertLongLine(line)
-      } else if (hasSchema) {
+      } else if (needsValues) {
         const json = canParseText ? text.slice(start, end) : line.toString()
         this.add(line, this.#tryParse(line, json, checkJson?.(start, end) === 'plain'))
       } else {
@@ -91,7 +95,7 @@ export class VerbatimSplitter extends LineSplitter {
     }
   }
 
-  /** The schema needs the value anyway. Leaves a line that is invalid, blank or has a byte order mark to add(). */
+  /** Leaves a line that is invalid, blank or has a byte order mark to add(). */
   #tryParse(line: Buffer, json: string, isPlain: boolean): VerbatimLine | undefined {
     if (json.trim() === '') return undefined
     try {

@@ -177,10 +177,22 @@ export interface ReadableLog<T> extends LogReader<T> {
   close(): Promise<void>
 }
 
+/** Blocking access to accepted entries, for one stream. */
+export interface StoredEntries {
+  /** The undecoded entry, which may still be queued. */
+  get(index: number): Entry<Buffer>
+  /** True if the entry has exactly this key and data. False proves nothing. */
+  match(index: number, key: string, data: Uint8Array): boolean
+  /** Like match() for the entry after the last match, without I/O. Returns its index. */
+  matchNext(key: string, data: Uint8Array): number | undefined
+}
+
 /** The backend of a Wal. Methods that `supports` excludes are never called. */
 export interface LogBackend<T, In = T> extends Log<T, In>, ReadableLog<T> {
   readonly retention: LogRetention
   readonly writer: LogControl
+  /** File logs only. */
+  storedEntries?(): StoredEntries
   /** Like accept(), but resolves when the entry is committed. Never throws synchronously. */
   append(data: In, options?: AcceptOptions): Promise<number>
   /** Like acceptBatch(), but resolves after the commit, and adds the `version` of `options.key`. Never throws. */

@@ -1,7 +1,8 @@
 import type { WalError } from '../errors.js'
 import type { ProducerStates } from '../keys.js'
-import type { Entry, EntryInput } from '../types/entries.js'
+import type { Entry, EntryInput, EntryOptions } from '../types/entries.js'
 import type { IndexRange } from '../types/reports.js'
+import type { RotationValue } from './admission.js'
 
 /** The calls that go straight to the LogWriter, because they are the same on every backend. */
 export interface LogControl {
@@ -33,8 +34,16 @@ export interface LogControl {
   recordFacts(facts: number): Promise<void>
 }
 
-/** The calls of the writer's `Admission` that append nothing. */
+/** The calls of the writer's `Admission` that only single features need. */
 export interface AdmissionControl {
+  /** Like accept(), for a key that latest() has just not found. `newestRecord` raises the producer NEWEST_RECORD. */
+  acceptFirst(
+    key: string,
+    payload: Uint8Array,
+    options: EntryOptions | undefined,
+    newestRecord: number | undefined,
+    rotationValue: RotationValue | undefined,
+  ): number
   /** The first step of acceptBatch(). It stops at the first entry that exceeds a size limit. */
   encodeBatch(entries: readonly EntryInput<unknown>[]): Uint8Array[]
   deleteProducer(id: string): Promise<void>
@@ -44,7 +53,14 @@ export interface AdmissionControl {
 
 /** The keys and producers after all accepted writes. */
 export interface AcceptedState {
+  /** What retention deletes, if the log has any. */
+  readonly retention: 'consumed' | 'oldest' | undefined
+  readonly firstIndex: number
+  /** The sequence of the producer NEWEST_RECORD. */
+  readonly newestRecord: number | undefined
   version(key: string): number
+  /** The key's newest entry. Both numbers are 0 if it has none. */
+  latest(key: string): { readonly index: number; readonly version: number }
   /** Resolves when the producer's last accepted batch is committed, even if it is empty. Rejects as its append would. */
   producerCommitted(id: string): Promise<void>
 }

@@ -21,6 +21,7 @@ import type { WalError } from '../../core/errors.js'
 import {
   COMMAND,
   diffProducers,
+  NEWEST_RECORD,
   type ProducerChange,
   type ProducerState,
   type ProducerStates,
@@ -148,6 +149,26 @@ export class Admission<In, Commit extends QueuedCommit> {
       // A rejected entry has no effect. The caller passes it to acceptEncoded(), which reports this error or the log's failure.
     }
     return producer
+  }
+
+  acceptFirst(
+    key: string,
+    payload: Uint8Array,
+    options: EntryOptions | undefined,
+    newestRecord: number | undefined,
+    rotationValue: RotationValue | undefined,
+  ): number {
+    this.#writer.assertAccepting()
+    const index = this.#watermarks.lastIndex + 1
+    const producer =
+      newestRecord === undefined
+        ? undefined
+        : { id: NEWEST_RECORD, sequence: BigInt(newestRecord), checksum: undefined }
+    if (producer !== undefined) this.#conditions.assertRoomFor(producer.id)
+    if (rotationValue !== undefined) this.#writer.rotateIfChanged(rotationValue)
+    const keys = [{ index, key, version: 1, firstVersion: undefined }]
+    this.#admit(payload, options ?? NO_METADATA, { lastIndex: index, keys, producer })
+    return index
   }
 
   appendBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): Promise<IndexRange> {
