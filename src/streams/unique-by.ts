@@ -46,6 +46,7 @@ export class UniqueBy {
   #wanted: number | undefined
   #forgotten = { firstIndex: 1, time: -Infinity }
   #latestAllowed = 0
+  #isFirst = true
 
   constructor(call: string, log: LogBackend<unknown, never>, options: StreamInputOptions, rotateBy?: RotateBy) {
     this.#log = log
@@ -146,6 +147,10 @@ export class UniqueBy {
     rotationValue: RotationValue | undefined,
   ): Outcome {
     const { conditions, admission } = this.#log.writer
+    if (this.#isFirst && this.#log.committedIndex >= conditions.firstIndex && this.#log.keyIndex.hasNoKeys)
+      throw invalidOption(WITHOUT_IDS)
+    this.#isFirst = false
+
     const newest = conditions.newestRecord
     if (time === undefined) {
       if (conditions.firstIndex > 1 || newest !== undefined) throw needsTime()
@@ -229,6 +234,9 @@ export class UniqueBy {
     this.#fetched = [...this.#fetched.slice(-8 * FETCHED_ENTRIES), ...(await this.#log.getStored(indexes, 1 << 20))]
   }
 }
+
+const WITHOUT_IDS =
+  "The entries of this log have no ids, so 'uniqueBy' would store their records again. Nothing was appended. Use a new log, and pipe the data of these entries into it first"
 
 const WITH_DELETE_CONSUMED =
   "'uniqueBy' cannot be used with retention.deleteConsumed: the log could forget an id at once. Use only maxAgeMs or maxBytes"
