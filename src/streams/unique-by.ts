@@ -1,6 +1,7 @@
-import { conversionCount, withoutConversions } from '../codec/encodings/conversion.js'
+import { conversionCount } from '../codec/encodings/conversion.js'
 import { acquireScratch, encodeToScratch, releaseScratch } from '../codec/encodings/encoding.js'
 import { VerbatimLine } from '../codec/encodings/verbatim.js'
+import { asCopy } from '../core/depth.js'
 import type { RotationValue } from '../core/backend/admission.js'
 import type { LogBackend, StoredEntries } from '../core/backend/log.js'
 import { refusedResult, refusePromise } from '../core/callbacks.js'
@@ -205,7 +206,7 @@ export class UniqueBy {
 
   #unconverted(data: unknown): Buffer {
     if (data instanceof VerbatimLine) return data.bytes
-    return Buffer.from(withoutConversions(() => this.#log.encoding.encode(data as never)))
+    return Buffer.from(asCopy(() => this.#log.encoding.encode(data as never)))
   }
 
   // ---- Reading

@@ -7,9 +7,10 @@ it("types what is read with the schema's defaults, and what is appended without 
   const schema = z.strictObject({ quantity: z.number().default(1) })
   const encoding = json({ schema, upcast: stored => schema.parse(stored) })
   expectTypeOf(encoding).toEqualTypeOf<Encoding<z.input<typeof schema>, { quantity: number }>>()
-  expectTypeOf(json({ schema })).toEqualTypeOf<Encoding<z.input<typeof schema>>>()
+  expectTypeOf(json({ schema })).toEqualTypeOf(encoding)
   // This upcast applies no defaults.
-  expectTypeOf(json({ schema, upcast: stored => stored as z.input<typeof schema> })).toEqualTypeOf(json({ schema }))
+  const asStored = json({ schema, upcast: stored => stored as z.input<typeof schema> })
+  expectTypeOf(asStored).toEqualTypeOf<Encoding<z.input<typeof schema>>>()
 
   await using wal = await openMemoryWal({ encoding })
   const carts = aggregates(wal, { initial: () => 0, evolve: (sum, { quantity }) => sum + quantity })
