@@ -58,6 +58,10 @@ export interface LogReader<T> {
   /** Writers only. What `committedIndex` was before a failure lowered it to `durableIndex`, or 0. */
   readonly endAtFailure?: number
   readonly supports: LogSupport
+  /** Whether this handle was opened with `retention`, which only a writer can be. */
+  readonly hasRetention: boolean
+  /** Whether the log is on servers that several hosts use, so that a host's own files say nothing about the others. */
+  readonly spansHosts: boolean
   readonly status: LogStatus
   readonly events: EventEmitter<WalEvents>
   /**

@@ -1,4 +1,3 @@
-import { isJetStream } from '../../core/capabilities.js'
 import { WalError } from '../../core/errors.js'
 import { internalsOf } from '../../core/internals.js'
 import type { WalBase } from '../../core/types/log.js'
@@ -110,7 +109,7 @@ export class LastSave<T, State> {
     this.#startAtBatchEnd()
     if (!(await settlesWithin(systemClock, this.#started.promise, APPLY_MS))) this.#start(tooSlow())
 
-    const isInNats = isJetStream(internalsOf(wal)!.log) && view.directory === undefined
+    const isInNats = internalsOf(wal)!.log.spansHosts && view.directory === undefined
     const limitMs = isInNats || view.moveHold !== undefined ? REMOTE_SAVE_MS : Infinity
     if (!(await settlesWithin(systemClock, this.finish(), limitMs))) {
       const peer = isInNats ? 'NATS' : 'moveHold()'

@@ -1,5 +1,4 @@
 import { isConsumerName } from '../../checkpoints/name.js'
-import { hasRetention, isJetStream } from '../../core/capabilities.js'
 import { viewHoldName } from '../../core/hold-kind.js'
 import { internalsOf, localLogRule } from '../../core/internals.js'
 import { isListed } from '../../core/options.js'
@@ -86,7 +85,7 @@ export function resolveView<T, State>(
   const snapshots = storeOfView(path, { revision, encoding, fileSystem: guardedFileSystem ?? fileSystem }, migrations)
   claimName(wal, name, 'scanLog()')
   const isReplica = log.follower !== undefined && directory === undefined
-  const mayStartUnsaved = hasRetention(log) || options.moveHold !== undefined
+  const mayStartUnsaved = log.hasRetention || options.moveHold !== undefined
   return { ...options, name, snapshots, isReplica, mayStartUnsaved }
 }
 
@@ -119,19 +118,19 @@ function checkArguments<T, State>(wal: WalBase<T>, name: string, options: ScanLo
   checkMigrations(options)
 
   const { log, consumers } = internalsOf(wal)!
-  const mayBeReplica = isJetStream(log) && options.moveHold === undefined
+  const mayBeReplica = log.spansHosts && options.moveHold === undefined
   if (log.follower !== undefined && options.directory === undefined && !mayBeReplica)
     throw invalidOption("scanLog() needs a 'directory' for its snapshots on a follower of files, and with 'moveHold'")
   if (log.follower === undefined && (options.directory ?? options.moveHold) !== undefined)
     throw invalidOption("scanLog() takes no 'directory' or 'moveHold' on a writer, which keeps the view with its log")
   const isAlwaysHeld = isListed(consumers.retention, name) && consumers.retention?.whenFull === 'pause'
-  if (hasRetention(log) && !isAlwaysHeld) {
+  if (log.hasRetention && !isAlwaysHeld) {
     throw invalidOption(
       `scanLog() needs the entries that no snapshot has, but retention may not wait for '${name}'. retention.holdForConsumers must list its name, and retention.whenFull must be 'pause'`,
     )
   }
   // Without fsync, a power loss could keep the deletion of entries, and lose the only snapshot that includes them.
-  if (hasRetention(log) && !log.supports.waitForDurable) {
+  if (log.hasRetention && !log.supports.waitForDurable) {
     throw invalidOption(
       `scanLog() needs durability: 'disk' on a log with retention, because a power loss could otherwise lose the view '${name}' for good. Set sync_interval: always in the jetstream block of every NATS server, restart them, and then open ${log.name} with durability: 'disk'`,
     )

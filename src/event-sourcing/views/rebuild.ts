@@ -1,6 +1,5 @@
 import { dirname } from 'node:path'
 import type { SnapshotMedium } from '../../core/backend/snapshot-medium.js'
-import { hasRetention, isJetStream } from '../../core/capabilities.js'
 import { WalError } from '../../core/errors.js'
 import { viewsOfHolds } from '../../core/hold-kind.js'
 import { internalsOf, type ViewHold } from '../../core/internals.js'
@@ -68,7 +67,7 @@ export class RebuildCheck<T, State> {
   /** Each may be this view under an earlier name. */
   #unlistedViews(): string[] {
     const { log, consumers } = internalsOf(this.#wal)!
-    if (!hasRetention(log)) return []
+    if (!log.hasRetention) return []
     const views = viewsOfHolds(consumers.ownInfos())
     return views.filter(view => !isListed(consumers.retention, view) && !isClaimedForDeletion(this.#wal, view))
   }
@@ -99,7 +98,7 @@ export class RebuildCheck<T, State> {
   }
 
   get #isOnJetStream(): boolean {
-    return isJetStream(internalsOf(this.#wal)!.log)
+    return internalsOf(this.#wal)!.log.spansHosts
   }
 
   #howToStartLate(): string {

@@ -1,5 +1,4 @@
 import { refusedResult, refusePromise } from '../../core/callbacks.js'
-import { isJetStream } from '../../core/capabilities.js'
 import { logClosed, WalError } from '../../core/errors.js'
 import { internalsOf, type ViewHold } from '../../core/internals.js'
 import { isClosing } from '../../core/status.js'
@@ -195,7 +194,7 @@ export class ViewStorage<T, State> {
     const { log, consumers } = internalsOf(this.#wal)!
     this.#assertOpen()
     const writing = write()
-    if (!isJetStream(log) || this.#view.directory !== undefined) consumers.viewShutdown.endAfter(writing)
+    if (!log.spansHosts || this.#view.directory !== undefined) consumers.viewShutdown.endAfter(writing)
     return writing
   }
 

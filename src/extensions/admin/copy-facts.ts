@@ -1,9 +1,8 @@
 import type { LogBackend, ReadableLog } from '../../core/backend/log.js'
-import { hasRetention } from '../../core/capabilities.js'
 import { hasFact, IS_EVENT_STORE } from '../../core/log-facts.js'
 
 /** The copy of an event store is one too, unless it was opened with retention, which is how a log stops being one. */
 export async function copyEventStoreFact(from: ReadableLog<unknown>, to: LogBackend<unknown, never>): Promise<void> {
   const isMissing = hasFact(from, IS_EVENT_STORE) && !hasFact(to, IS_EVENT_STORE)
-  if (isMissing && !hasRetention(to)) await to.writer.recordFacts(IS_EVENT_STORE)
+  if (isMissing && !to.hasRetention) await to.writer.recordFacts(IS_EVENT_STORE)
 }

@@ -15,7 +15,6 @@
 import { basename, dirname, join } from 'node:path'
 import type { ConsumerPosition } from '../../../core/backend/checkpoint-store.js'
 import type { FileSystem } from '../../../core/backend/file-system.js'
-import { hasRetention } from '../../../core/capabilities.js'
 import { logClosed, WalError } from '../../../core/errors.js'
 import { internalsOf, type WalInternals } from '../../../core/internals.js'
 import { isLostBefore, originIndex, parsePosition } from '../../../core/position.js'
@@ -233,7 +232,7 @@ class Recovery {
 
     const checkpoint = this.#checkpoints.get(view.name)
     // Retention could overtake a new view before its run(). A follower does not know whether there is any.
-    if (checkpoint === undefined) return log.follower === undefined && !hasRetention(log)
+    if (checkpoint === undefined) return log.follower === undefined && !log.hasRetention
     // A view that is behind its checkpoint was lost, or replaced by an older copy.
     return checkpoint.loss === undefined && checkpoint.index < next
   }
