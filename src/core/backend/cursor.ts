@@ -35,6 +35,8 @@ export interface CursorOptions<T> {
   to?: number
   /** If true, waits for new entries (tail). If false, ends (replay). */
   live: boolean
+  /** A live cursor that lets commits linger while it waits for them. See `LogControl.hurry`. */
+  isPatient?: boolean
   /** A live cursor fails with WAL_CLOSED if the log closes before it has delivered the committed entries. */
   failsIfBehind?: boolean
   /** A cursor with an end fails with WAL_TRUNCATED if compact() or truncateBefore() may cost it both versions of a value. */

@@ -66,7 +66,7 @@ export interface LogReader<T> {
   readonly events: EventEmitter<WalEvents>
   /**
    * Resolves once `committedIndex >= index`. Callers that wait for the same commit share one promise. A caller that may
-   * give up passes its `signal`, so that the log rejects and forgets the wait. `isPatient` lets that commit start later.
+   * give up passes its `signal`, so that the log rejects and forgets the wait. `isPatient` lets that commit linger.
    */
   committed(index: number, signal?: AbortSignal, isPatient?: boolean): Promise<void>
   /** Resolves once `durableIndex >= index`. Starts a sync if necessary, which `signal` does not interrupt. */

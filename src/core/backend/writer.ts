@@ -23,6 +23,8 @@ export interface LogControl {
   acknowledged(range: IndexRange, signal?: AbortSignal): Promise<IndexRange>
   /** Records that an accepted entry has no promise, so that close() rejects if it is discarded. */
   markSubmitted(index: number): void
+  /** Keeps the next commit from lingering, for a caller that needs it but has no index to wait for. */
+  hurry(): void
   /** Resolves when all accepted entries are on stable storage. */
   sync(signal?: AbortSignal): Promise<void>
   /** Makes everything committed durable, including empty batches. Does not wait for disk space. */

@@ -67,6 +67,7 @@ export class Fold<T, State> {
     this.#cursor = this.#log.cursor({
       from: start.index + 1,
       live: true,
+      isPatient: true,
       failsIfBehind: true,
       mergeCommits: () => true,
       skipGaps: options.skipGaps,

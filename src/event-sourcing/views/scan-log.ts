@@ -175,6 +175,7 @@ function shareRuns<T, State>(wal: WalBase<T>, view: View<T, State>) {
     if (current === undefined && isClosing(wal)) return failAfterClose(wal).subscribe(subscriber)
     current ??= start()
     const audience = current
+    if (log.lastIndex > log.committedIndex) log.writer?.hurry()
     audience.goals.set(subscriber, acknowledgedIndex(log))
     serve(audience, subscriber)
     if (!subscriber.closed) {
