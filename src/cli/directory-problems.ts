@@ -3,12 +3,12 @@
 import { holdKind } from '../core/hold-kind.js'
 import type { Problem } from '../core/types/reports.js'
 import type { InspectedConsumer } from '../extensions/admin/consumer-report.js'
+import { needsRepair } from '../extensions/admin/findings.js'
 import type { WalInspection } from '../extensions/admin/inspect.js'
 import { absolutePath } from '../file-system/absolute-path.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { examineLog } from '../integrity/examine.js'
 import { bytesText } from '../util/byte-size.js'
-import { needsRepair } from './findings.js'
 import { plural } from './text.js'
 
 /** A write that fails for lack of space is taken back, so a full disk can have some bytes free. */
