@@ -62,7 +62,34 @@ it('marks a cycle', async () => {
   const state = { children: [] as unknown[] }
   state.children.push({ parent: state })
   await save(wal, state)
-  expect((await printed('state log totals')).state).toEqual({ children: [{ parent: { $cycle: true } }] })
+  expect((await printed('state log totals')).state).toEqual({
+    children: [{ parent: { $cycle: true, $ref: '/state' } }],
+  })
+})
+
+it('prints each object on a cycle once, at its shortest path, and repeats the other shared objects', async () => {
+  await using wal = await openWal('log')
+  const club = { name: 'chess' }
+  const members = Array.from({ length: 8 }, (_, id) => ({ id, club, friends: [] as unknown[] }))
+  for (const member of members) member.friends = members.filter(other => other !== member)
+  await save(wal, { 'by/~id': new Map(members.map(member => [member.id, member])) })
+
+  const reference = ({ id }: { id: number }) => ({ $ref: `/state/by~1~0id/$map/${id}/1` })
+  const friendsOf = (id: number) => members.filter(other => other.id !== id).map(reference)
+  expect((await printed('state log totals')).state).toEqual({
+    'by/~id': { $map: members.map(({ id }) => [id, { id, club, friends: friendsOf(id) }]) },
+  })
+})
+
+it('prints every object once if shared objects without a cycle would multiply the output', async () => {
+  await using wal = await openWal('log')
+  const commits: { parents: unknown[] }[] = []
+  for (let count = 0; count < 25; count++) commits.push({ parents: commits.slice(-2) })
+  await save(wal, commits)
+
+  const { state } = await printed('state log totals')
+  expect(state).toHaveLength(25)
+  expect(state[24]).toEqual({ parents: [{ $ref: '/state/22' }, { $ref: '/state/23' }] })
 })
 
 it('prints an older snapshot on request, or with a warning if the newest is damaged, and changes no file', async () => {
