@@ -49,6 +49,11 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
     expect(await injectFaults('--policy', 'interval', '--stride', '200')).toBeGreaterThan(80)
   })
 
+  it('keeps a backlog of segments after a power loss, a kill or an I/O error at any operation', async () => {
+    await exploreCrashes(500, '--workload', 'backlog', '--policy', 'always')
+    expect(await injectFaults('--workload', 'backlog', '--policy', 'always')).toBeGreaterThan(100)
+  })
+
   it('lets retention follow only a durable checkpoint, whichever fsync fails', async () => {
     expect(await injectFaults('--workload', 'consume', '--policy', 'always', '--stride', '200')).toBeGreaterThan(80)
   })

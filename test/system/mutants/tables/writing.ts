@@ -45,6 +45,27 @@ export const WRITING: readonly Mutant[] = [
     ],
   },
   {
+    name: 'queued segments are acknowledged before the manifest names them',
+    file: 'src/segments/writing/segment-store.ts',
+    from: 'await reserve.use(() => this.#saveManifest({ newestId: id, recoveryPoint: recoveryPointAt(id, start) }))',
+    to: '',
+    suites: ['test/file-log/writing/queued-segments.test.ts'],
+  },
+  {
+    name: 'a task rotates beside segments that the manifest does not name',
+    file: 'src/file-log/writing/file-writer.ts',
+    from: 'if (this.#unrecorded !== undefined) throw new PublishDeclined(this.#unrecorded.error)',
+    to: '',
+    suites: ['test/file-log/writing/queued-segments.test.ts'],
+  },
+  {
+    name: 'a commit lingers although a tail waits',
+    file: 'src/file-log/file-log.ts',
+    from: 'if (!isPatient) this.writer.hurry()',
+    to: '',
+    suites: ['test/log/writing/linger.test.ts'],
+  },
+  {
     name: 'a partial write is not rolled back',
     file: 'src/file-log/writing/file-writer.ts',
     from: 'if (isHead) await this.#discardPartialWrite()',
