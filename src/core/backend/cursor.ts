@@ -1,6 +1,7 @@
 import type { WalError } from '../errors.js'
 import type { Entry, EntryMetadata } from '../types/entries.js'
 import type { Chunk, From } from '../types/reading.js'
+import type { IndexRange } from '../types/reports.js'
 
 /** A position is checked against the history and turned into an index before a backend sees it. */
 export type CursorStart = Exclude<From, { position: string }>
@@ -33,6 +34,11 @@ export interface CursorOptions<T> {
   from?: CursorStart
   /** Inclusive. A cursor that is not live stops no later than the `committedIndex` at its creation. */
   to?: number
+  /**
+   * For a forward reader without a key that needs only some runs of indexes. Returns the one that it needs now. The cursor
+   * moves to its start and ends the chunk with it, and so decodes nothing in between. A run that it has passed has no effect.
+   */
+  wantedRun?: () => IndexRange | undefined
   /** If true, waits for new entries (tail). If false, ends (replay). */
   live: boolean
   /** A live cursor that lets commits linger while it waits for them. See `LogControl.hurry`. */
