@@ -1,30 +1,112 @@
 /*
- * Decides the kind of a hold. Every hold is stored as the checkpoint of a consumer. Those of scanLog() and of shippers have
- * reserved names, so that retention and backups can tell the kind from a listing. No other module looks inside a name.
+ * The kinds of readers, and the deletions that each of them stops. Every deletion learns that through `Holds`, so a new kind
+ * of reader needs only a row here. docs/guides/retention.md shows the table to users.
  */
 import { builtin } from '../util/builtins.js'
+
+/** What deletes entries. The forced ones are `keepHeld: false` and `trim --force`. */
+export type Deleter =
+  | 'limit'
+  | 'deleteConsumed'
+  | 'truncateBefore'
+  | 'keepHeld'
+  | 'trim'
+  | 'compact'
+  | 'forcedTruncation'
+  | 'forcedTrim'
+
+interface HoldRule {
+  /** These keep the reader's entries, or refuse. All others pass the reader. */
+  readonly stops: readonly Deleter[]
+  /** The reader stores a checkpoint whose name starts with this. */
+  readonly checkpoint?: string
+  /** The reader stores its progress from another process, as `@<mark>.…`. See checkpoints/marks.ts. */
+  readonly mark?: string
+  /** Names the reader in `WalError.heldBy`. */
+  label(name: string): string
+  /** Sentences that say how to release the entries. They suggest no deletion without its condition. */
+  step(name: string): string
+}
 
 const VIEW_PREFIX = 'walrus.view.'
 const SHIPPER_PREFIX = 'walrus.shipper.'
 
-/**
- * - `'consumer'`: a consumer or a projection. It is the only kind that `retention.holdForConsumers: false` turns off.
- * - `'view'`: a scanLog() view. It is the only kind that stops a truncateBefore() with `keepHeld: false`.
- * - `'shipper'`: the checkpoint that a shipper leaves behind.
- */
-export type StoredHoldKind = 'consumer' | 'view' | 'shipper'
+const MANUAL: readonly Deleter[] = ['truncateBefore', 'keepHeld', 'trim']
+const UNFORCED: readonly Deleter[] = [...MANUAL, 'limit', 'deleteConsumed', 'compact']
 
-/**
- * Two more kinds exist only in memory.
- * - `'running-shipper'`: a shipper while it is open.
- * - `'write-stream'`: transform() or appendTo(). It advances by itself, so it causes no warning and delays no erasure.
- */
-export type HoldKind = StoredHoldKind | 'running-shipper' | 'write-stream'
+const RULES = {
+  /** Also a projection. It is the only kind that `retention.holdForConsumers: false` turns off. */
+  consumer: {
+    stops: UNFORCED,
+    label: name => `consumer '${name}'`,
+    step: () =>
+      'Get the reader running. Only if a reader that is named here will never run again, remove it from retention.holdForConsumers, and then pass its name to deleteConsumer().',
+  },
+  /** A scanLog() view. A consumer can be moved past deleted entries, but a view would never start again. */
+  view: {
+    stops: [...UNFORCED, 'forcedTruncation', 'forcedTrim'],
+    checkpoint: VIEW_PREFIX,
+    label: name => `view '${name.slice(VIEW_PREFIX.length)}'`,
+    step: () =>
+      `Call subscribe() on the view of scanLog(), so that it saves. If it is running, look for "snapshot postponed" in the logger's output.`,
+  },
+  /** The checkpoint that the writer's shipper leaves behind. */
+  shipper: {
+    stops: UNFORCED,
+    checkpoint: SHIPPER_PREFIX,
+    label: name => `stopped shipper '${name}'`,
+    step: () =>
+      'Start that shipper. If its archive is retired, or has another owner since a failover, see walrus-wal/docs/reference/archive.md#the-retention-hold.',
+  },
+  /** The writer's shipper while it is open. */
+  'running-shipper': {
+    stops: UNFORCED,
+    label: () => 'a shipper',
+    step: () => "The shipper releases them when it has uploaded them. If it does not, look at the shipper's errors.",
+  },
+  /** The shipper of a follower. It must never pause the log, so a limit passes it. */
+  'separate-shipper': {
+    stops: [...MANUAL, 'deleteConsumed'],
+    mark: 'shipping',
+    label: name => `separate shipper '${name}'`,
+    step: () =>
+      'A shipper in another process releases them when it has uploaded them. If it has stopped, start it, or the archive will lack them. Only if its archive is retired, wait for its hold to end, which takes at most an hour.',
+  },
+  /** A snapshotStore() in the log. Nothing can make it save, so a limit passes it too. */
+  'snapshot-store': {
+    stops: [...MANUAL, 'deleteConsumed', 'forcedTrim'],
+    label: name => `snapshot store '${name}'`,
+    step: name =>
+      `The state in ${name} cannot be recovered without the entries after its newest usable snapshot. Let its program save a newer one. Only if that state is no longer needed, move ${name} out of the log.`,
+  },
+  /** aggregates(). Its log cannot have retention, and compact() erases only what a key has deleted. */
+  'event-store': {
+    stops: MANUAL,
+    label: name => name,
+    step: () =>
+      'A key would load with a wrong state without its oldest entries. Call deleteKey() for the keys that you no longer need, and truncate before firstLiveIndex().',
+  },
+  /** transform() or appendTo(). It advances by itself, so it causes no refusal and delays no erasure. */
+  'write-stream': {
+    stops: ['limit', 'deleteConsumed', 'keepHeld'],
+    label: name => name,
+    step: () => 'The stream releases them when it has read them back.',
+  },
+} satisfies Record<string, HoldRule>
+
+export type HoldKind = keyof typeof RULES
+
+export const HOLD_RULES: Readonly<Record<HoldKind, HoldRule>> = RULES
+export const HOLD_KINDS = /* @__PURE__ */ Object.keys(RULES) as HoldKind[]
+
+export function stops(kind: HoldKind, deleter: Deleter): boolean {
+  return HOLD_RULES[kind].stops.includes(deleter)
+}
 
 /** The kind of the checkpoint with this name. */
-export function holdKind(name: string): StoredHoldKind {
-  if (name.startsWith(VIEW_PREFIX)) return 'view'
-  return name.startsWith(SHIPPER_PREFIX) ? 'shipper' : 'consumer'
+export function holdKind(name: string): HoldKind {
+  const hasPrefix = ({ checkpoint }: HoldRule) => checkpoint !== undefined && name.startsWith(checkpoint)
+  return HOLD_KINDS.find(kind => hasPrefix(HOLD_RULES[kind])) ?? 'consumer'
 }
 
 /** The kind for reports and advice. A projection holds entries like a consumer, but an operator must treat it as a view. */
@@ -34,8 +116,9 @@ export function reportedKind({
 }: {
   name: string
   isProjection?: true | undefined
-}): StoredHoldKind {
-  return isProjection ? 'view' : holdKind(name)
+}): 'consumer' | 'view' | 'shipper' {
+  const kind = isProjection ? 'view' : holdKind(name)
+  return kind === 'view' || kind === 'shipper' ? kind : 'consumer'
 }
 
 /** Backups, repairs and archives omit a shipper's hold, because no shipper would advance it in the copy. */

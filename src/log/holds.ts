@@ -1,59 +1,35 @@
-import type { LowestHold, RetentionHold } from '../core/backend/holds.js'
-import { WalError } from '../core/errors.js'
-import { holdKind, viewOfHold } from '../core/hold-kind.js'
-import { holdsFor, isListed, type ResolvedRetention } from '../core/options.js'
-import type { Logger } from '../core/types/opening.js'
-import { retiringAdvice } from '../core/view-advice.js'
-import type { Clock } from '../util/clock.js'
-import type { EventPublisher } from './event-publisher.js'
+import type { HoldList, LowestHold, RetentionHold } from '../core/backend/holds.js'
+import { type Deleter, type HoldKind, stops } from '../core/hold-kind.js'
+import { hasFact, IS_EVENT_STORE } from '../core/log-facts.js'
+import { holdsFor, type ResolvedRetention } from '../core/options.js'
+import { minimum } from '../util/arrays.js'
+import { type Clock, pauseOrAbort } from '../util/clock.js'
 
-/** What keeps retention from freeing space, for the error of a paused log. */
-export interface BlockingHolds {
-  /** See `WalError.heldBy`. */
-  heldBy: string[]
-  /** Sentences that name the holds and say what to do. Each starts with a space, so it can be added to a message. */
-  advice: string
+/** How long a call waits for holds to advance or to be stored. The wait needs a limit, because either can hang. */
+export const HOLD_PATIENCE_MS = 1000
+const MAX_POLL_MS = 100
+
+/** How a backend reads the holds that it has stored. */
+export interface StoredHolds {
+  /** As of the last refresh. */
+  list(): RetentionHold[]
+  /** Reads at least the holds that stop `deleter`. */
+  refresh(deleter: Deleter): Promise<void>
+  /** Reads what it can without waiting, and returns whether that was everything. */
+  refreshSync?(): boolean
+  /** Whether another process has moved or deleted the checkpoint with this name since this one has loaded it. */
+  hasConflict?(name: string): boolean
 }
 
-const STOPPED_SHIPPER_ADVICE =
-  'Those entries are not archived. Start that shipper. If its archive is retired, or has another owner since a failover, see walrus-wal/docs/reference/archive.md#the-retention-hold'
-const FULL_LOG_RUNBOOK = 'walrus-wal/docs/operations/runbook.md#the-log-has-reached-maxbytes'
-
-type NamedHold = Pick<RetentionHold, 'name' | 'kind' | 'lacksCheckpoint'>
-
-export function holdLabel({ name, kind }: NamedHold): string {
-  switch (kind) {
-    case 'consumer':
-      return `consumer '${name}'`
-    case 'view':
-      return `view '${viewOfHold(name)}'`
-    case 'running-shipper':
-      return 'a shipper'
-    case 'shipper':
-      return `stopped shipper '${name}'`
-    case 'write-stream':
-      return name
-  }
+export interface HoldsConfig {
+  log: { readonly firstIndex: number; readonly facts?: number | undefined }
+  stored: StoredHolds
+  retention?: ResolvedRetention | undefined
+  clock: Clock
 }
 
-/** A hold that belongs to neither a consumer nor a shipper, such as a backup. */
-export interface OtherHold {
-  name: string
-  /** Sentences that say what to do about it. */
-  step: string
-}
-
-/** The advice suggests no call that deletes. A long message is shortened in the middle, which could drop the condition. */
-export function describeHolds(holds: readonly NamedHold[], others: readonly OtherHold[] = []): BlockingHolds {
-  const heldBy = [...new Set([...holds.map(holdLabel), ...others.map(({ name }) => name)])]
-  if (heldBy.length === 0) return { heldBy, advice: '' }
-  const unstarted = holds.flatMap(({ name, lacksCheckpoint }) =>
-    lacksCheckpoint ? ` '${name}' has no checkpoint. Remove a retired reader from retention.holdForConsumers.` : [],
-  )
-  const steps = others.map(({ step }) => step)
-  if (holds.length > 0) steps.push('Writes resume when retention can delete them, so get the reader running.')
-  const advice = ` The oldest entries are held by ${heldBy.join(' and ')}.${unstarted.join('')} ${steps.join(' ')} See ${FULL_LOG_RUNBOOK}`
-  return { heldBy, advice }
+export function fixedHold(name: string, kind: HoldKind, from: number): RetentionHold {
+  return { name, kind, heldFrom: () => from }
 }
 
 /** The first index whose deletion is a loss for this hold. */
@@ -61,168 +37,120 @@ export function neededFrom(hold: RetentionHold): number {
   return hold.neededFrom?.() ?? hold.heldFrom() ?? Infinity
 }
 
-/** How long a call waits for holds to advance or to be stored. The wait needs a limit, because either can hang. */
-export const HOLD_PATIENCE_MS = 1000
-
-/** See `RetentionHold.hurry`. Returns a promise for each hold that is behind. */
-export function hurryHolds(holds: readonly RetentionHold[], index: number): Promise<void>[] {
-  return holds.flatMap(hold => hold.hurry?.(index) ?? [])
+export function isRunning(hold: Pick<RetentionHold, 'kind' | 'isRunning'>): boolean {
+  return hold.kind === 'running-shipper' || hold.isRunning?.() === true
 }
-
-/** The refusal of a truncateBefore() that would pass the holds of these views. */
-export function unsavedEntriesError(log: string, index: number, views: readonly NamedHold[]): WalError {
-  const { heldBy } = describeHolds(views)
-  const view = viewOfHold(views[0]!.name)!
-  const message = `truncateBefore(${index}) removed nothing from ${log}, because some of those entries are in no snapshot of ${heldBy.join(' and ')}. Pass { keepHeld: true } to delete only what has been saved. Or subscribe to the view of scanLog(), and await waitForProcessed('${view}', ${index - 1}) first. ${retiringAdvice(view)}`
-  return new WalError('WAL_UNSUPPORTED', message, { index, heldBy })
-}
-
-const SEPARATE_SHIPPER_ADVICE =
-  ' A shipper in another process releases them when it has uploaded them. If it has stopped, start it, or the archive will lack them. Only if its archive is retired, wait for its hold to end, which takes at most an hour.'
-const RETIRED_READER_ADVICE =
-  ' Only if a reader that is named here will never run again, remove it from retention.holdForConsumers, and then pass its name to deleteConsumer().'
 
 /**
- * The refusal of a truncateBefore() that would pass the holds of these consumers and shippers.
- *
- * deleteConsumer() leaves the mark of a follower's shipper. The checkpoint of the same archive has the same name, and a user
- * who switches to `walrus-wal ship` deletes that checkpoint while the mark is all that keeps the unshipped entries.
+ * Who still needs which entries of a log. It joins the readers of this process with the stored holds, and applies the table
+ * in core/hold-kind.ts. Every deletion asks it, on every backend, and so do the tools that work without a writer.
  */
-export function unprocessedEntriesError(log: string, index: number, holds: readonly NamedHold[]): WalError {
-  const { heldBy } = describeHolds(holds)
-  const waiting = holds.some(({ kind }) => kind === 'running-shipper') ? SEPARATE_SHIPPER_ADVICE : ''
-  const retiring = holds.some(({ kind }) => kind !== 'running-shipper') ? RETIRED_READER_ADVICE : ''
-  const message = `truncateBefore(${index}) removed nothing from ${log}, because some of those entries are still needed by ${heldBy.join(' and ')}. Pass { keepHeld: true } to delete only what nobody needs, or await waitForProcessed() or the shipper's flush() first.${waiting}${retiring} Only to drop that backlog for good, pass { keepHeld: false }.`
-  return new WalError('WAL_UNSUPPORTED', message, { index, heldBy })
-}
+export class Holds implements HoldList {
+  readonly #config: HoldsConfig
+  readonly #registered = new Set<RetentionHold>()
 
-/** Ignores consumers if `retention.holdForConsumers` is false. */
-export function lowestHold(
-  holds: Iterable<RetentionHold>,
-  retention: ResolvedRetention | undefined,
-): LowestHold | undefined {
-  let lowest: LowestHold | undefined
-  for (const hold of holds) {
-    if (retention !== undefined && !holdsFor(retention, hold.kind)) continue
-    const from = hold.heldFrom() ?? Infinity
-    if (from < (lowest?.from ?? Infinity)) lowest = { name: hold.name, kind: hold.kind, from }
+  constructor(config: HoldsConfig) {
+    this.#config = config
   }
-  return lowest
-}
 
-/** A hold counts as advancing for this long after it has moved. A paused log looks at it at least every 5 s. */
-const ADVANCING_MS = 10_000
+  add(hold: RetentionHold): void {
+    this.#registered.add(hold)
+  }
 
-const DELAYED = 'retention is delayed by a lagging consumer'
+  delete(hold: RetentionHold): boolean {
+    return this.#registered.delete(hold)
+  }
 
-type ReportedHold = Pick<RetentionHold, 'name'> & Partial<Pick<RetentionHold, 'kind' | 'isRunning' | 'onHeld'>>
-
-/** The warnings and events of retention, for every backend. */
-export class RetentionReports {
-  droppedEntries = 0
-  readonly #publisher: Pick<EventPublisher, 'publishEvent'>
-  readonly #logger: Logger
-  readonly #logFields: object
-  readonly #clock: Clock
-  readonly #options: ResolvedRetention | undefined
-  /** The names of the holds whose last report was no warning. */
-  readonly #unwarned = new Set<string>()
-  #neededFrom = Infinity
-  #advancedAt = -Infinity
-  #behindSince: number | undefined
-
-  constructor(
-    publisher: Pick<EventPublisher, 'publishEvent'>,
-    logger: Logger,
-    logFields: object,
-    clock: Clock,
-    options: ResolvedRetention | undefined,
-  ) {
-    this.#options = options
-    this.#publisher = publisher
-    this.#logger = logger
-    this.#logFields = logFields
-    this.#clock = clock
+  /** The holds that stop `deleter`. An event store needs every entry, unless the caller has found its `liveIndex`. */
+  list(deleter: Deleter, liveIndex?: number): RetentionHold[] {
+    const { log, retention } = this.#config
+    const holds = this.#join()
+    if (hasFact(log, IS_EVENT_STORE)) holds.push(fixedHold('aggregates()', 'event-store', liveIndex ?? log.firstIndex))
+    return holds.filter(({ kind }) => stops(kind, deleter) && (retention === undefined || holdsFor(retention, kind)))
   }
 
   /**
-   * Records the first index that the slowest hold needs, or Infinity if there is none. `isBehind` says that retention
-   * could have to wait for it.
+   * A reader of this process and its stored checkpoint are one hold, at the lower of their positions. A consumer counts no
+   * longer once another process has taken its checkpoint, because it will stop.
    */
-  observeHolds(neededFrom: number, isBehind: boolean): void {
-    if (neededFrom > this.#neededFrom) this.#advancedAt = this.#clock.monotonic()
-    this.#neededFrom = neededFrom
-    if (isBehind) this.#behindSince ??= this.#clock.monotonic()
-    else this.#behindSince = undefined
+  #join(): RetentionHold[] {
+    const { stored } = this.#config
+    const own = [...this.#registered].filter(({ name, kind }) => kind !== 'consumer' || !stored.hasConflict?.(name))
+    const others = new Set(stored.list())
+    if (others.size === 0) return own
+
+    const byName = new Map(Array.from(others, hold => [`${hold.kind} ${hold.name}`, hold]))
+    const joined = own.map(hold => {
+      const checkpoint = hold.checkpoint && byName.get(`${hold.kind} ${hold.name}`)
+      if (checkpoint === undefined) return hold
+      others.delete(checkpoint)
+      return { ...hold, heldFrom: () => Math.min(hold.heldFrom() ?? Infinity, neededFrom(checkpoint)) }
+    })
+    return [...joined, ...others]
   }
 
-  /** After a start or an idle period, even a healthy hold has not had the time to advance. */
-  get isLagRecent(): boolean {
-    return this.#behindSince !== undefined && this.#clock.monotonic() - this.#behindSince < ADVANCING_MS
+  /** The holds that stop `deleter` and need an entry at or before `index`. */
+  needing(deleter: Deleter, index: number): RetentionHold[] {
+    return this.list(deleter).filter(hold => neededFrom(hold) <= index)
   }
 
-  /** While this is true, waiting at `retention.maxBytes` is ordinary backpressure, which needs nobody's attention. */
-  get isHoldAdvancing(): boolean {
-    return this.#clock.monotonic() - this.#advancedAt < ADVANCING_MS
+  /** The first index that `deleter` keeps while there is space, or Infinity. */
+  heldFrom(deleter: Deleter): number {
+    return minimum(this.list(deleter).map(hold => hold.heldFrom() ?? Infinity))
   }
 
-  /**
-   * Reports a hold that has grown. `maxBytes` is the space that the log can use. `onlyPauses` says that using it up
-   * neither drops entries nor fills the disk.
-   */
-  held(hold: ReportedHold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
-    this.#logHeld(hold, heldBytes, maxBytes, onlyPauses)
-    this.#publisher.publishEvent('held', { consumer: hold.name, heldBytes, maxBytes })
-    hold.onHeld?.({ heldBytes, maxBytes })
+  /** The first index whose deletion is a loss, or Infinity. */
+  neededFrom(deleter: Deleter): number {
+    return minimum(this.list(deleter).map(neededFrom))
   }
 
-  /** For a hold that has not grown. Warns once if its last report was routine, and it has stalled since. */
-  stillHeld(hold: ReportedHold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
-    if (this.#unwarned.has(hold.name) && !this.#isRoutine(hold)) this.#logHeld(hold, heldBytes, maxBytes, onlyPauses)
+  /** Brings list() up to date with the holds that other processes have stored. */
+  refresh(deleter: Deleter): Promise<void> {
+    return this.#config.stored.refresh(deleter)
   }
 
-  /** For a consumer that keeps expired entries of a closing log. `isReported` says that held() has been called for it. */
-  heldAtClose(consumer: string, heldBytes: number, isReported: boolean): void {
-    if (!isReported || this.#unwarned.has(consumer))
-      this.#logger.warn({ ...this.#logFields, consumer, heldBytes }, DELAYED)
+  /** Returns whether list() is now up to date without refresh(). */
+  refreshSync(): boolean {
+    return this.#config.stored.refreshSync?.() ?? false
   }
 
-  /** A consumer that is neither running nor listed is probably retired, so it gets no time for its first advance. */
-  isExpected(hold: ReportedHold): boolean {
-    return (
-      hold.kind === 'running-shipper' ||
-      hold.isRunning?.() === true ||
-      isListed(this.#options, viewOfHold(hold.name) ?? hold.name)
-    )
+  /** Whether a checkpoint that has been loaded may not be durable. Asking for a hold's index loads its checkpoint. */
+  get needsSync(): boolean {
+    return this.list('keepHeld').some(hold => hold.checkpoint?.needsSync)
   }
 
-  #isRoutine(hold: ReportedHold): boolean {
-    return this.isHoldAdvancing || (this.isLagRecent && this.isExpected(hold))
+  /** Makes the loaded checkpoints durable, one at a time, because each needs a file descriptor. */
+  async sync(): Promise<void> {
+    for (const { checkpoint } of this.list('keepHeld')) if (checkpoint?.needsSync) await checkpoint.sync()
   }
 
-  #logHeld(hold: ReportedHold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
-    const [logger, fields] = [this.#logger, { ...this.#logFields, consumer: hold.name, heldBytes, maxBytes }]
-    if (holdKind(hold.name) === 'shipper') {
-      // Without a logger, `error` is what a process warning shows.
-      const error = `Entries are held by stopped shipper '${hold.name}'. ${STOPPED_SHIPPER_ADVICE}`
-      logger.warn({ ...fields, error }, 'retention is delayed by a stopped shipper')
-      return
+  /** Where `keepHeld: true` stops. Callers truncate up to the result, so it rests only on durable checkpoints. */
+  async confirmLowest(liveIndex?: number): Promise<LowestHold | undefined> {
+    if (!this.refreshSync()) await this.refresh('keepHeld')
+    let lowest: LowestHold | undefined
+    for (const hold of this.list('keepHeld', liveIndex)) {
+      const from = hold.heldFrom() ?? Infinity
+      if (from < (lowest?.from ?? Infinity)) lowest = { name: hold.name, kind: hold.kind, from }
     }
-
-    const isLarge = heldBytes >= maxBytes / 2
-    const isQuiet = this.#isRoutine(hold) && (onlyPauses || !isLarge)
-    if (isQuiet) this.#unwarned.add(hold.name)
-    else this.#unwarned.delete(hold.name)
-    if (isLarge)
-      logger[isQuiet ? 'debug' : 'warn'](fields, 'a lagging consumer holds half of the available space or more')
-    else logger[isQuiet ? 'info' : 'warn'](fields, DELAYED)
+    if (!this.needsSync) return lowest
+    await this.sync()
+    return this.confirmLowest(liveIndex)
   }
 
-  /** Reports deleted entries that `holds` still needed. Does nothing for an empty range. */
-  dropped(firstIndex: number, lastIndex: number, holds: readonly { name: string }[]): void {
-    if (lastIndex < firstIndex) return
-    this.droppedEntries += lastIndex - firstIndex + 1
-    const consumers = [...new Set(holds.map(({ name }) => name))]
-    this.#publisher.publishEvent('drop', { firstIndex, lastIndex, consumers })
+  /** See `RetentionHold.hurry`. It includes the holds that retention ignores. Returns a promise for each that is behind. */
+  hurry(index: number): Promise<void>[] {
+    return [...this.#registered].flatMap(hold => hold.hurry?.(index) ?? [])
+  }
+
+  /** Gives the readers that are `behind` a moment to catch up, unless one of them is known not to run. */
+  async waitForRunning(behind: () => RetentionHold[]): Promise<void> {
+    const { clock } = this.#config
+    const deadline = clock.monotonic() + HOLD_PATIENCE_MS
+    for (let delayMs = 1; clock.monotonic() < deadline; delayMs = Math.min(2 * delayMs, MAX_POLL_MS)) {
+      const holds = behind()
+      if (holds.length === 0 || !holds.every(hold => hold.isRemote || isRunning(hold))) return
+      await pauseOrAbort(clock, delayMs)
+      if (holds.some(hold => hold.isRemote)) await this.refresh('truncateBefore')
+    }
   }
 }

@@ -130,7 +130,7 @@ it('does not list the directory for each checkpoint that it loads or syncs', asy
   await using wal = await openLog(fs)
   const [listSync, list] = [vi.spyOn(fs, 'listSync'), vi.spyOn(fs, 'list')]
   health(wal)
-  await internalsOf(wal)!.log.retention!.lowestHold()
+  await internalsOf(wal)!.log.retention!.holds.confirmLowest()
   expect(wal.consumers()).toHaveLength(30)
   expect(listSync.mock.calls.length + list.mock.calls.length).toBeLessThan(3)
 })

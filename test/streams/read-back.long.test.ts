@@ -102,7 +102,7 @@ describe.each(Object.entries(writers))('%s', (call, start) => {
     resumeReads()
     await expect(emitted).rejects.toMatchObject({ code: 'WAL_TRUNCATED', lost: 'before', index: 1 })
     await expect(emitted).rejects.toThrow(`Entry 1 was stored, but retention or truncation deleted it before ${call}`)
-    expect(await (internalsOf(wal)!.log as LogBackend<string>).retention.lowestHold()).toBeUndefined()
+    expect(await (internalsOf(wal)!.log as LogBackend<string>).retention.holds.confirmLowest()).toBeUndefined()
   })
 })
 

@@ -59,7 +59,7 @@ describe.each(everyOrder(LOWEST, 4, 6))('with members at %i, %i and %i', (...ind
       // A rotation starts a pass of retention, which otherwise waits for its timer.
       await fill(wal, wal.lastIndex + 1)
       await expectToStopAt(wal, index + 1)
-      expect(await log.retention.lowestHold()).toMatchObject({ name: nameOf(index), from: index + 1 })
+      expect(await log.retention.holds.confirmLowest()).toMatchObject({ name: nameOf(index), from: index + 1 })
       await wal.consumer(nameOf(index)).checkpoint(LAST_INDEX)
     }
   })

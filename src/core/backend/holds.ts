@@ -1,32 +1,38 @@
-import type { HoldKind } from '../hold-kind.js'
+import type { Deleter, HoldKind } from '../hold-kind.js'
 import type { HeldInfo } from '../types/events.js'
 
 /** How readers keep entries from being deleted. A writer has it even without the option `retention`. */
 export interface LogRetention {
+  readonly holds: HoldList
   /** Protects a reader's unread entries. Returns a function that releases the hold. */
   hold(hold: RetentionHold): () => void
   holdAdvanced(): void
-  /** Bytes retained only because the named reader still needs `heldFrom`. Undefined without retention. */
-  heldBytes(name: string, heldFrom: number): number | undefined
-  /** The consumer or shipper that holds the lowest index. Without `retention`, every consumer counts. */
-  lowestHold(): Promise<LowestHold | undefined>
-  /** The holds that retention honors, or all in a log without retention. It leaves out those of write streams. */
-  effectiveHolds(): RetentionHold[]
-  /** The same, after the holds that need an entry up to `index` had a moment to store their progress. */
-  settledHolds(index: number): Promise<RetentionHold[]>
-  /** Set if other processes can hold entries. Brings effectiveHolds() up to date with their checkpoints or marks. */
-  refreshHolds?: () => Promise<void>
+  /** Gives the holds that need an entry up to `index` a moment to store their progress. */
+  settleHolds(index: number): Promise<void>
+  /** JetStream only. Whether the last pass has kept entries for this reader that are beyond a limit, or fill half of the log. */
+  isDelayedBy?(name: string, heldFrom: number): boolean
   /** JetStream only. From then on, retention neither removes entries nor pauses the log. */
   disable?(): void
 }
 
-/** A reader that retention waits for. */
+/** What the calls of a log ask of `Holds`, which documents each member. */
+export interface HoldList {
+  list(deleter: Deleter, liveIndex?: number): RetentionHold[]
+  refresh(deleter: Deleter): Promise<void>
+  refreshSync(): boolean
+  confirmLowest(liveIndex?: number): Promise<LowestHold | undefined>
+  waitForRunning(behind: () => RetentionHold[]): Promise<void>
+}
+
+/** A reader that a deletion may have to wait for. */
 export interface RetentionHold {
   /** The name under which errors and events report the hold. */
   readonly name: string
   readonly kind: HoldKind
   /** Set if the hold stands in for a consumer that is listed in `retention.holdForConsumers` but has no checkpoint. */
   readonly lacksCheckpoint?: boolean
+  /** Set if another process moves the hold. Nothing tells whether that process is running. */
+  readonly isRemote?: boolean
   /** Set by a shipper whose archive never forgets erased entries. */
   readonly keepsErased?: boolean
   /** The first index to keep, or undefined for none. Called on every retention pass. */
@@ -35,7 +41,7 @@ export interface RetentionHold {
   neededFrom?(): number
   /** The first index that a consumer has yet to process. Unlike heldFrom(), it counts progress that is not stored yet. */
   pendingFrom?(): number
-  /** Whether its reader is at work in this process, so that it can be expected to advance. Only affects logging. */
+  /** Whether its reader is at work in this process, so that it can be expected to advance. */
   isRunning?(): boolean
   /** Whether the consumer has had a handle since the log was opened. Only affects logging. */
   wasOpened?(): boolean

@@ -144,7 +144,7 @@ export class SaveSchedule<T, State> {
     const firstActiveIndex = Math.max(log.firstIndex, log.segmentInfos().at(-1)?.firstIndex ?? 0)
     if (saved.index + 1 < firstActiveIndex) return STEP_MS
     // JetStream has no segments. Without this, only a pause of the log would end the wait.
-    if (log.retention?.heldBytes(this.#storage.hold.name, saved.index + 1)) return STEP_MS
+    if (log.retention?.isDelayedBy?.(this.#storage.hold.name, saved.index + 1)) return STEP_MS
     // A snapshot may still have the data of a deleted key.
     if (saved.oldestIndex < this.#deletionIndex) return STEP_MS
 

@@ -1,0 +1,83 @@
+import { markedHolds, unstartedHold } from '../../checkpoints/marks.js'
+import { isConsumerName } from '../../checkpoints/name.js'
+import type { RetentionHold } from '../../core/backend/holds.js'
+import { type Deleter, holdKind, stops, viewHoldName } from '../../core/hold-kind.js'
+import { listedConsumers, type ResolvedRetention } from '../../core/options.js'
+import { fixedHold, type StoredHolds } from '../../log/holds.js'
+import { SNAPSHOTS_NAME } from '../../segments/model/name.js'
+import { snapshotsAmong, viewDirectory } from '../../segments/snapshots/snapshot-folder.js'
+import { StoreHolds } from '../../segments/snapshots/store-holds.js'
+import type { Clock } from '../../util/clock.js'
+import type { JetStreamCheckpoints } from './checkpoints.js'
+import { JetStreamSnapshots } from './snapshots.js'
+import type { StreamStore } from './stream-store.js'
+
+interface BucketHoldsConfig {
+  store: StreamStore
+  checkpoints: JetStreamCheckpoints
+  clock: Clock
+  retention: ResolvedRetention | undefined
+}
+
+/** Reads the holds in the buckets of a JetStream log. Any process can store a checkpoint there. */
+export class BucketHolds implements StoredHolds {
+  readonly #config: BucketHoldsConfig
+  readonly #snapshots: JetStreamSnapshots
+  readonly #stores: StoreHolds
+
+  constructor(config: BucketHoldsConfig) {
+    const { session } = config.store.stream
+    const snapshots = new JetStreamSnapshots(session)
+    this.#config = config
+    this.#snapshots = snapshots
+    this.#stores = new StoreHolds({
+      async list(store) {
+        const directory = viewDirectory(session.name, store)
+        return snapshotsAmong(directory, await snapshots.list(directory))
+      },
+      async readIfIntact(path) {
+        const result = await snapshots.read(path, 'metadata')
+        return 'metadata' in result ? result.metadata : undefined
+      },
+    })
+  }
+
+  list(): RetentionHold[] {
+    const { store, checkpoints, clock, retention } = this.#config
+    const { control } = store.state
+    const needed = checkpoints.neededIndexes(control)
+    // A listed name belongs to a consumer or to a view.
+    const unstarted = (retention ? listedConsumers(retention) : []).filter(
+      name => !needed.has(name) && !needed.has(viewHoldName(name)),
+    )
+    return [
+      ...unstarted.map(name => unstartedHold(name, control.firstIndex)),
+      ...Array.from(needed, ([name, from]) => ({ ...fixedHold(name, holdKind(name), from), isRemote: true })),
+      ...markedHolds([...checkpoints.marks.list()], clock.now(), control),
+      ...this.#stores.holds,
+    ]
+  }
+
+  async refresh(deleter: Deleter): Promise<void> {
+    const { store, checkpoints } = this.#config
+    if (stops('snapshot-store', deleter)) {
+      const { control, end } = store.state
+      await this.#stores.refresh(await this.#listStores(), { ...control, lastIndex: end.nextIndex - 1 })
+    }
+    await checkpoints.refresh({ exact: true })
+  }
+
+  hasConflict(name: string): boolean {
+    return this.#config.checkpoints.hasConflict(name)
+  }
+
+  /** A log without snapshots needs no permission for them. */
+  async #listStores(): Promise<string[]> {
+    const { store, checkpoints } = this.#config
+    const names = await this.#snapshots.list(`${store.stream.session.name}/${SNAPSHOTS_NAME}`).catch(error => {
+      if (this.#snapshots.isDenied(error)) return []
+      throw error
+    })
+    return names.filter(name => isConsumerName(name) && !checkpoints.list().includes(viewHoldName(name)))
+  }
+}
