@@ -91,3 +91,21 @@ it('the export of the streams guide refuses HTTP/1.0', async () => {
     process.exit()`)
   expect(await runNode(['main.mjs'], { cwd, timeoutMs: 60_000 })).toEqual({ ended: 0, output: '505\n' })
 })
+
+it('the export takes a start, and answers with a status if it cannot begin there', async () => {
+  const cwd = writeProgram(`${PROGRAMS['the recipe for an export']}
+    import * as events from 'node:events'
+    import * as http from 'node:http'
+    for (let n = 1; n <= 5; n++) await wal.append(n)
+    await wal.truncateBefore(3)
+    const server = http.createServer(handle)
+    await events.once(server.listen(0, '127.0.0.1'), 'listening')
+    for (const query of ['', '?from=4', '?from=6', '?from=1', '?from=99', '?from=x']) {
+      const response = await fetch('http://127.0.0.1:' + server.address().port + query)
+      const indexes = [...(await response.text()).matchAll(/"index":(\\d+)/g)].map(match => match[1])
+      console.log([response.status, ...indexes].join(' '))
+    }
+    process.exit()`)
+  const output = '200 3 4 5\n200 4 5\n200\n410\n410\n400\n'
+  expect(await runNode(['main.mjs'], { cwd, timeoutMs: 60_000 })).toEqual({ ended: 0, output })
+})
