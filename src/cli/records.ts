@@ -12,6 +12,7 @@ const MAX_RECORD_BYTES = 16 << 20
 export const COMMAND_REMEDIES: Remedies = {
   keepDigits: 'keep its digits with --lossy, although readers get the rounded number',
   raiseLineLimit: 'import it with a program that raises maxLineBytes',
+  changedRecords: 'If the records have changed, import JSON lines into a new log with --unique-by.',
 }
 
 /** Records are validated and stored unchanged. Only `structured` has to wrap them, as a string or a Buffer. */

@@ -134,17 +134,36 @@ export function ingestionSuite(createFixture: FixtureFactory): void {
       expect(await stored()).toBe('abc')
     })
 
-    test('fails if it ends below the stored sequence', async () => {
+    test('recognizes the late retry of older chunks, also after a restart', async () => {
+      const { wal, pipe, reopen, stored } = await setup()
+      const page = [at(2, 'ab'), at(3, 'c')]
+      await pipe([at(1, 'z'), page[0], at(9, 'y', { id: 'other' }), page[1], at(5, 'd')])
+      expect(await pipe(page)).toMatchObject({ skippedChunks: 2, committedEntries: 0 })
+      await reopen()
+      await pipe(page)
+      expect(await stored()).toBe('zabycd')
+      await wal().truncateBefore(4)
+      await walError(pipe(page), 'WAL_MISMATCH')
+    })
+
+    test('fails if it ends below the stored sequence with a chunk that the log lacks', async () => {
       const { pipe } = await setup()
-      await pipe([at(2, 'a'), at(5, 'b')])
-      for (const chunks of [[], [at(5, 'b')], [at(2, '')], [at(2, 'a', { verify: false })]]) await pipe(chunks)
-      await walError(pipe([at(2, 'a')]), 'WAL_MISMATCH')
+      await pipe([at(2, 'a'), at(4, 'b'), at(5, 'c')])
+      for (const chunks of [[], [at(5, 'c')], [at(2, '')], [at(2, 'x', { verify: false })]]) await pipe(chunks)
+      for (const chunks of [
+        [at(2, 'x')],
+        [at(2, 'x'), at(4, 'b')],
+        [at(2, 'b'), at(4, 'a')],
+        [at(1, 'a'), at(4, 'b')],
+        [at(2, 'a'), at(3, 'x'), at(4, 'b')],
+      ])
+        await walError(pipe(chunks), 'WAL_MISMATCH')
     })
 
     test('succeeds if it ends at an empty batch that reaches the stored sequence', async () => {
       const { pipe } = await setup()
       for (const end of [5, 5, 7]) await pipe([at(2, 'a'), at(end, '')])
-      await walError(pipe([at(2, 'a'), at(5, '')]), 'WAL_MISMATCH')
+      await walError(pipe([at(2, 'x'), at(5, '')]), 'WAL_MISMATCH')
     })
 
     test('skips without comparing with verify: false', async () => {

@@ -232,7 +232,7 @@ export function streamInputSuite(openLog: OpenLog, writable = localWritable): vo
     test('skips only the stored prefix of explicit sequences', async () => {
       const { pipe, stored } = await setup()
       await pipe([...'025'], explicit)
-      await walError(pipe([...'2'], explicit), 'WAL_MISMATCH')
+      await walError(pipe([...'3'], explicit), 'WAL_MISMATCH')
       expect(await pipe([...'259'], explicit)).toMatchObject({ skippedChunks: 2 })
       expect(await stored()).toBe('0259')
     })

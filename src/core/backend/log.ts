@@ -232,7 +232,7 @@ export interface CopyCursor<T> extends Pick<LogCursor<T>, 'close'> {
 /** Reads a range with everything that a copy must store, including stubs and producer states. */
 export function cursorForCopy<T>(
   log: LogReader<T>,
-  range: Pick<CursorOptions<T>, 'from' | 'to' | 'onBatchEnd' | 'decode'>,
+  range: Pick<CursorOptions<T>, 'from' | 'to' | 'onBatchEnd' | 'decode' | 'raw' | 'reverse'>,
 ): CopyCursor<T> {
   return log.cursor({ ...range, live: false, withErased: true, withProducers: true }) as CopyCursor<T>
 }
