@@ -1,5 +1,9 @@
+import type { Writable } from 'node:stream'
+import type { WalError } from '../core/errors.js'
 import type { StreamReport, WalWritable } from '../core/types/write-streams.js'
+import { nextTick } from '../util/timers.js'
 import type { Appender } from './appender.js'
+import { type Callback, destroyedError, settle } from './lifecycle.js'
 
 type Reporting = Pick<WalWritable, keyof StreamReport | 'unterminatedBytes' | 'settled'>
 type ReportingClass<Options, Stream> = new (
@@ -8,16 +12,41 @@ type ReportingClass<Options, Stream> = new (
 ) => Stream & Reporting
 
 /**
- * Extends a stream class with the report of its Appender. writable() and transform() have different base classes, so
- * they cannot inherit it from a common one.
+ * Extends a stream class with what its Appender reports: the totals, and the commit of each write. writable() and
+ * transform() have different base classes, so they cannot inherit this from a common one.
  */
-export function withReport<Options, Stream extends object>(Base: new (options: Options) => Stream) {
-  class ReportingStream extends (Base as new (options: Options) => object) implements Reporting {
+export function withReport<Options, Stream extends Writable>(Base: new (options: Options) => Stream) {
+  class ReportingStream extends (Base as new (options: Options) => Writable) implements Reporting {
     readonly #appender: Appender<unknown, unknown>
 
     constructor(appender: Appender<unknown, unknown>, options: Options) {
       super(options)
       this.#appender = appender
+      appender.onLineDue = () => this.writable && this.write('')
+    }
+
+    override write(chunk: unknown, encoding?: BufferEncoding | Callback, callback?: Callback): boolean {
+      if (typeof encoding === 'function') return this.#write(chunk, undefined, encoding)
+      return this.#write(chunk, encoding, typeof callback === 'function' ? callback : undefined)
+    }
+
+    #write(chunk: unknown, encoding: BufferEncoding | undefined, callback: Callback | undefined): boolean {
+      if (!this.#appender.isAbandoned)
+        return super.write(chunk, encoding as BufferEncoding, callback && this.#afterCommit(callback))
+      // A source may still be piped in. A write after end() would destroy the chunks that disposal is storing.
+      if (callback !== undefined) nextTick(callback, destroyedError())
+      return false
+    }
+
+    /** Only the caller's callback waits, and not the next chunk. pipeline() and loggers pass none, so they pay nothing. */
+    #afterCommit(callback: Callback): Callback {
+      this.#appender.stopHoldingLines()
+      return error => {
+        // After a tail truncation, other entries can commit at the indexes of this chunk.
+        const failure = error ?? ((this.errored as WalError | null)?.lost === 'after' ? this.errored : undefined)
+        if (failure) callback(failure)
+        else settle(this.#appender.committed(), callback)
+      }
     }
 
     get committedEntries(): number {

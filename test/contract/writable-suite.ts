@@ -36,18 +36,20 @@ export function writableSuite(openLog: OpenLog, writable = localWritable): void 
       await close()
     })
 
-    test("a write's callback means accepted, 'finish' means durable", async () => {
+    test("a write's callback waits for the commit, and the next write does not", async () => {
       const { log, setDisk, close } = await openLog({ encoding: text() })
       const stream = writable(log)
       setDisk('held')
-      await new Promise(resolve => stream.write('a', resolve))
-      expect([log.lastIndex, log.durableIndex]).toEqual([1, 0])
+      const committedAtCallback: number[] = []
+      for (const word of ['a', 'b']) stream.write(word, () => committedAtCallback.push(log.committedIndex))
+      await until(() => log.lastIndex === 2)
       stream.end()
       await turns()
-      expect(stream.writableFinished).toBe(false)
+      expect([committedAtCallback, stream.writableFinished]).toEqual([[], false])
       setDisk('ok')
       await once(stream, 'finish')
-      expect(log.durableIndex).toBe(1)
+      expect(committedAtCallback).toEqual([expect.toBeOneOf([1, 2]), 2])
+      expect(log.durableIndex).toBe(2)
       await close()
     })
 
@@ -143,10 +145,11 @@ export function writableSuite(openLog: OpenLog, writable = localWritable): void 
       expect(results).toEqual([true, true, false])
       expect([stream.writableNeedDrain, log.lastIndex, log.writableNeedDrain]).toEqual([true, 3, true])
       await turns()
-      expect(called).toEqual([1, 2])
+      expect(called).toEqual([])
       const drain = once(stream, 'drain')
       setDisk('ok')
       await drain
+      await until(() => called.length === 3)
       expect(called).toEqual([1, 2, 3])
       expect(stream.writableNeedDrain).toBe(false)
       stream.destroy()
@@ -226,10 +229,10 @@ export function writableSuite(openLog: OpenLog, writable = localWritable): void 
       for (let n = 0; n < 5; n++) stream.write(chunk, error => (outcomes[n] = error))
       stream.destroy()
       await turns()
-      expect(outcomes).toMatchObject([undefined, undefined, undefined, expect.any(Error), expect.any(Error)])
       setDisk('ok')
       await log.committed(3)
       await turns()
+      expect(outcomes).toMatchObject([undefined, undefined, undefined, expect.any(Error), expect.any(Error)])
       expect(log.lastIndex).toBe(3)
       await close()
     })
@@ -385,6 +388,16 @@ export function writableSuite(openLog: OpenLog, writable = localWritable): void 
       await close()
       await walError(pipeline(Readable.from(words), writable(log)), 'WAL_CLOSED')
     })
+  })
+
+  test('await using rejects if the log is full', async () => {
+    const { log, setDisk, close } = await openLog({ encoding: text() })
+    setDisk('full')
+    const stream = writable(log) as ReturnType<typeof writable> & AsyncDisposable
+    for (const word of [...words, ...words]) stream.write(word)
+    await walError(Promise.resolve(stream[Symbol.asyncDispose]()), 'WAL_NO_SPACE')
+    setDisk('ok')
+    await close()
   })
 
   test('await using destroys a writable that has not finished', async () => {

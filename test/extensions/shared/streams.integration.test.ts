@@ -10,10 +10,7 @@ import { openInRole, ROLES } from '../../helpers/shared/roles.js'
 
 const INAPPLICABLE = [
   // These expect write() to reach the log synchronously. Here it queues the chunk for the owner.
-  "a write's callback means accepted, 'finish' means durable",
-  'appends corked writes on uncork()',
   'does not finish if an entry was truncated before its commit',
-  'await using destroys a writable that has not finished',
   'counts only its own committed entries',
   'reports the entries that it committed before a truncation, and not their replacements',
   'has exclusive use of its producer id until it is destroyed',

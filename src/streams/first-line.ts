@@ -1,0 +1,51 @@
+import { builtin } from '../util/builtins.js'
+
+/** An input that stays open this long after its first line is a live source, whose readers must not wait for the second. */
+const MAX_HOLD_MS = 500
+
+/**
+ * A file of `JSON.stringify(rows)` is one valid line, and would become one entry. Only the end of the input tells it from
+ * NDJSON whose records are lists. So a first line that is an array of objects is held back, and is refused if the input
+ * ends there.
+ */
+export class FirstLine<Held> {
+  /** Called if the line has been held for too long. Must write to the splitter, which then releases it. */
+  onDue: (() => void) | undefined
+  /** False once somebody needs the line before the end of the input. */
+  mayHold = true
+  #held: Held | undefined
+  #timer: NodeJS.Timeout | undefined
+
+  hold(line: Held): void {
+    this.#held = line
+    if (this.onDue === undefined) return
+    // Not util/timers.ts, which a bundle with only lines() should not include.
+    this.#timer = builtin('timers').setTimeout(() => this.releaseNow(), MAX_HOLD_MS)
+  }
+
+  releaseNow(): void {
+    if (this.#held === undefined) return
+    this.stopHolding()
+    this.onDue?.()
+  }
+
+  stopHolding(): void {
+    this.mayHold = false
+  }
+
+  take(): Held | undefined {
+    const held = this.#held
+    if (held !== undefined) builtin('timers').clearTimeout(this.#timer)
+    this.#held = undefined
+    return held
+  }
+}
+
+/** Returns the value of valid JSON if it is an array of objects. An empty one counts, because it is an export without rows. */
+export function parseArrayOfObjects(json: string): unknown[] | undefined {
+  if (!/^\s*\[\s*[{\]]/.test(json)) return undefined
+  const values: unknown[] = JSON.parse(json)
+  return values.every(value => typeof value === 'object' && value !== null && !Array.isArray(value))
+    ? values
+    : undefined
+}
