@@ -1,5 +1,6 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
+import { classifyLastLine } from '../../src/cli/last-line.js'
 import { inspectWal } from '../../src/extensions/admin/index.js'
 import { indexes, useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 import { openLog } from '../helpers/open-log.js'
@@ -61,12 +62,50 @@ it('stores each line once when append --producer is rerun', async () => {
   expect((await walrus('dump log --json')).status).toBe(0)
 })
 
-it('leaves an unterminated last line for the next run of append --producer', async () => {
+it.each(['{"n":2}', '"two"', '[2]', 'true'])(
+  'stores %s as a last line without a newline, with --producer',
+  async last => {
+    const append = (input: string) => walrus('append log --encoding json --producer import', input)
+    for (const input of [`1\r\n${last}\r`, `1\r\n${last}`]) {
+      expect((await append(input)).status).toBe(0)
+      expect((await walrus('cat log --format raw')).out).toBe(`1\n${last}\n`)
+    }
+    expect((await append(`1\r\n${last}\r\n3\r\n`)).status).toBe(0)
+  },
+)
+
+it.each([
+  ['json', '{"n":1}\r{"n":2}\r', 'not valid JSON'],
+  ['json', '1\n{"n":2}}', 'not valid JSON'],
+  ['json', '1\n23', '--unterminated keep'],
+  ['json', '[{"n":1},{"n":2}]', 'one entry'],
+  ['text', 'plum\rpear\r', 'CR alone'],
+  ['bytes', 'plum', '--unterminated keep'],
+])('fails for the %s input %j with --producer', async (encoding, input, reason) => {
+  const result = await walrus(`append log --encoding ${encoding} --producer import`, input)
+  expect(result).toMatchObject({ status: 1, err: expect.stringContaining(reason) })
+})
+
+it('takes every start of a JSON object for half a line', () => {
+  const line = Buffer.from('{"a": [true, false, null, -1.5e+3, "é🫖\\u00e9\\n", {}], "b": {"c": 0}}')
+  for (let length = 1; length < line.length; length++)
+    expect(classifyLastLine(line.subarray(0, length), 2, 'json'), `${length} bytes`).toBe('half')
+})
+
+it('leaves half a JSON line for the next run of append --producer', async () => {
+  const append = (input: string) => walrus('append log --encoding json --producer import', input)
+  expect(await append('{"n":1}\n{"n"')).toMatchObject({ status: 0, err: expect.stringContaining('incomplete') })
+  expect((await append('{"n":1}\n{"n":2}\n')).status).toBe(0)
+  expect((await walrus('cat log --format raw')).out).toBe('{"n":1}\n{"n":2}\n')
+})
+
+it('asks whether a last line of text is finished, with --producer', async () => {
   const append = (input: string, flags = '') => walrus(`append log --producer import${flags}`, input)
   expect(await append('plum\npe')).toMatchObject({
-    status: 0,
+    status: 1,
     err: expect.stringContaining('last line has no newline'),
   })
+  expect((await append('plum\npe', ' --unterminated drop')).status).toBe(0)
   expect(await append('plum\npear\nfi', ' --unterminated error')).toMatchObject({ status: 1 })
   expect((await append('plum\npear\nfig', ' --unterminated keep')).status).toBe(0)
   expect((await walrus('append log', 'kiwi')).status).toBe(0)
