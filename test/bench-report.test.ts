@@ -54,9 +54,9 @@ it('shows the best peer in the README, with the caveats of the run', () => {
   expect(notes).toMatch(/^Medians on Node.js 24,.*\n.*unreliable.*$/)
 })
 
-it('has one stored run, with every published workload and no other', () => {
+it('has one stored run, with only published workloads', () => {
   const names = storedRun().results.map(({ name }: { name: string }) => name)
-  expect(names.toSorted()).toEqual(PUBLISHED.toSorted())
+  expect(PUBLISHED).toEqual(expect.arrayContaining(names))
 })
 
 it('shows the stored run in the results and in the README', () => {

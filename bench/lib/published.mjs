@@ -32,6 +32,7 @@ export const SECTIONS = {
   'A buffer for PostgreSQL, against an outbox table': ['buffer-steady', 'buffer-drain'],
   'Forwarding and following': ['forward-memory', 'forward-small-heap', 'follower-quiet'],
   'Memory, start and size': ['service-memory', 'service-memory-long', 'recovery', 'disk', 'disk-gzip'],
+  "The README's program and its twin": ['payments-bulk', 'payments-live'],
   'The recorder example and its twins': ['recorder-year', 'recorder-months'],
   'Two programs and their twins on SQLite': ['intake-steady', 'intake-pressure'],
   'Replicated on JetStream': [
@@ -48,6 +49,8 @@ export const PUBLISHED = Object.values(SECTIONS).flat()
 
 /** The README's table, by workload. It must keep rows that walrus-wal loses. */
 export const README_ROWS = {
+  'payments-bulk': 'The program of "Record a stream", with a million payments',
+  'payments-live': 'The same with a live source, against a peer that is batched by hand',
   'logs-callers': 'Durable appends from 64 callers',
   'logs-grouped': 'The same, with peers batched by hand',
   'logs-lone': 'Durable appends from one caller, synchronous in the peer',

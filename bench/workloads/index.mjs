@@ -13,6 +13,7 @@ import { lines } from './lines.mjs'
 import { logs } from './logs.mjs'
 import { models } from './models.mjs'
 import { operations } from './operations.mjs'
+import { payments } from './payments.mjs'
 import { footprint, jobs, peers } from './peers.mjs'
 import { producers } from './producers.mjs'
 import { reasons } from './reasons.mjs'
@@ -51,6 +52,7 @@ export const workloads = Object.entries({
   logs,
   jobs,
   footprint,
+  payments,
   recorder,
   buffer,
   trickle,

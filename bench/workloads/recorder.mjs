@@ -77,6 +77,7 @@ function workload(input, figure) {
       'walrus-wal': contender(example),
       SQLite: contender(twin({ module: './sqlite.mjs' })),
       'SQLite with a commit for each day': contender(twin({ module: './sqlite.mjs', commitsEachDay: true })),
+      'SQLite with a file for each day': contender(twin({ module: './sqlite-files.mjs' })),
       'bare Node.js': contender(twin({ module: './files.mjs' })),
     },
   }

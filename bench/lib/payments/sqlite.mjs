@@ -1,0 +1,52 @@
+// The twin of walrus.mjs. One transaction stores payments and their sum.
+//
+// In bulk, it commits every 10,000 payments. With a live source, it commits `commitMs` after the first uncommitted one, or
+// without that setting, once per event loop iteration.
+import { join } from 'node:path'
+import { DatabaseSync } from 'node:sqlite'
+import { Readable, Writable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import { sourceOf } from './source.mjs'
+
+const BULK_PAYMENTS = 10_000
+
+const config = JSON.parse(process.argv[2])
+const db = new DatabaseSync(join(config.directory, 'payments.db'))
+db.exec(`
+  PRAGMA locking_mode = EXCLUSIVE;
+  PRAGMA journal_mode = WAL;
+  PRAGMA synchronous = FULL;
+  BEGIN;
+  CREATE TABLE payments (id INTEGER PRIMARY KEY, json);
+  CREATE TABLE total (id INTEGER PRIMARY KEY, sum)`)
+const insert = db.prepare('INSERT INTO payments (json) VALUES (?)')
+const putTotal = db.prepare('REPLACE INTO total VALUES (1, ?)')
+
+let sum = 0
+let uncommitted = 0
+
+function commit() {
+  if (uncommitted === 0) return
+  uncommitted = 0
+  putTotal.run(sum)
+  db.exec('COMMIT; BEGIN')
+}
+
+function scheduleCommit() {
+  if (config.commitMs === undefined) setImmediate(commit)
+  else setTimeout(commit, config.commitMs)
+}
+
+function write(cents, _, done) {
+  insert.run(JSON.stringify(cents))
+  sum += cents
+  uncommitted++
+  if (config.everyMs && uncommitted === 1) scheduleCommit()
+  if (uncommitted === BULK_PAYMENTS) commit()
+  done()
+}
+
+await pipeline(Readable.from(sourceOf(config)), new Writable({ objectMode: true, write }))
+commit()
+console.log(db.prepare('SELECT sum FROM total').get().sum)
+db.close()
