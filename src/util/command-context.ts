@@ -1,4 +1,4 @@
-import { AsyncLocalStorage } from 'node:async_hooks'
+import { AsyncLocalStorage, AsyncResource } from 'node:async_hooks'
 
 /** Has a value while the function of a command() runs, and in everything that it awaits or starts. */
 export const commandContext: AsyncLocalStorage<object | undefined> = /* @__PURE__ */ new AsyncLocalStorage()
@@ -9,4 +9,11 @@ export const commandContext: AsyncLocalStorage<object | undefined> = /* @__PURE_
  */
 export function outsideCommand<Result>(run: () => Result): Result {
   return commandContext.getStore() === undefined ? run() : commandContext.run(undefined, run)
+}
+
+/** Binds a callback to the subscriber's async context. It would otherwise get that of the request which has caused the event. */
+export function inSubscriberContext<Args extends unknown[]>(
+  callback: (...args: Args) => void,
+): (...args: Args) => void {
+  return outsideCommand(() => AsyncResource.bind(callback))
 }

@@ -45,6 +45,7 @@ export interface UpdatableView<State, In> extends Observable<State> {
  * - On a follower of JetStream, it starts from the snapshots of the writer's view of that name. It saves and holds nothing.
  * - On a follower with a `directory`, its snapshots are there. **No backup of the log includes such a view.**
  * - It runs while it has a subscriber, or `update()` needs it. Subscribers share one state, and must not modify it.
+ * - Each subscriber is called in the async context in which it has subscribed.
  * - A subscriber's first state includes every entry that was committed before it subscribed, so
  *   `firstValueFrom(view.pipe(map(read)))` is a query. Without another subscriber, each query loads the whole state,
  *   and saves it if the log has grown.
@@ -52,7 +53,7 @@ export interface UpdatableView<State, In> extends Observable<State> {
  *   changes the state in place, use `map()` to copy from it before an operator compares, keeps or delays it.
  * - It saves before it first emits, at the interval, when its last subscriber leaves, and at close(), which waits for that.
  *   If that last save fails, it logs a warning. It deletes no entry.
- * - A full disk postpones the saves of a running view. With `retention` or `moveHold`, a view that has a snapshot also
+ * - A full disk, EMFILE or ENFILE postpones the saves of a running view. With `retention` or `moveHold`, a view that has a snapshot also
  *   starts without saving, so only its hold tells which entries may be deleted.
  * - Closing the log ends it like `observe()`: a view that is behind, or has not started, fails with `WAL_CLOSED`.
  *   During close(), a running view still answers. A subscription to a closed log completes without a state, so that
@@ -69,7 +70,7 @@ export interface UpdatableView<State, In> extends Observable<State> {
  * @param name 1 to 116 characters from `A-Z a-z 0-9 . _ -`, not starting with a dot. Another name is another view.
  * @throws `WAL_INVALID_OPTION`, also if an earlier call on this log was given that name. With `retention`, also unless
  * `holdForConsumers` lists `name`, if a consumer has that name, or on JetStream without `durability: 'disk'`.
- * A TypeError for a shared log.
+ * Also if the log has a custom encoding, and the view has none. A TypeError for a shared log.
  */
 export function scanLog<T, State, In = T>(
   wal: Wal<T, In>,
@@ -111,10 +112,11 @@ interface Audience<State> {
 }
 const SERVED = -1
 
-/** The async context of each subscriber that its subscription has not finished. A run has that of whoever started it. */
-const contexts = /* @__PURE__ */ new WeakMap<object, AsyncResource>()
+/** A run has the async context of whoever started it, which can be another request. So each subscriber keeps its own. */
+const contexts = /* @__PURE__ */ new WeakMap<Subscriber<never>, AsyncResource>()
 
-function inContextOf(subscriber: object, notify: () => void): void {
+/** A subscriber has no stored context only while it subscribes, and the current one is then its own. */
+function inContextOf(subscriber: Subscriber<never>, notify: () => void): void {
   const context = contexts.get(subscriber)
   if (context === undefined) outsideCommand(notify)
   else context.runInAsyncScope(outsideCommand, undefined, notify)
@@ -185,6 +187,7 @@ function shareRuns<T, State>(wal: WalBase<T>, view: View<T, State>) {
     }
     return () => {
       audience.goals.delete(subscriber)
+      contexts.delete(subscriber)
       if (audience !== current || audience.goals.size > 0 || audience.outlastsSubscribers) return
       current = undefined
       updates.onRunEnd()

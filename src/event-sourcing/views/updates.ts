@@ -69,7 +69,7 @@ export class Updates<T, State> {
     }
 
     return new Promise(resolve => {
-      // The view emits in the async context of its first subscriber, which can be another request.
+      // The calls that wait share one subscription, which has the async context of the first.
       const call = { run: AsyncResource.bind(() => this.#decide(decide)), resolve, since: systemClock.monotonic() }
       if (this.#wait === undefined) this.#startWaiting(call)
       else this.#wait.calls.add(call)
