@@ -1,5 +1,6 @@
 import { logClosed, WalError } from '../../core/errors.js'
 import type { Position } from '../../core/position.js'
+import { lacksDescriptor } from '../../file-system/io-error.js'
 import type { Checkpoint } from './checkpoint.js'
 import { DurableLimit, type DurableLimitConfig } from './durable-limit.js'
 import type { StoredRecord } from './stored-record.js'
@@ -63,6 +64,11 @@ export class CheckpointWriter {
     if (position === undefined)
       throw new WalError('WAL_CLOSED', `The checkpoint in ${location} was not stored: the consumer was deleted.`)
     if (this.needsSync) await this.sync()
+  }
+
+  /** Stops a run after a failed write. A burst of connections can take every descriptor, so the run outlasts that retry. */
+  throwIfFailed(): void {
+    if (this.error !== undefined && !lacksDescriptor(this.error)) throw this.error
   }
 
   /** With sync(), this is what retention needs. See `RetentionHold.checkpoint`. */

@@ -132,7 +132,7 @@ export class SaveSchedule<T, State> {
   #intervalMs(): number {
     const { saveIntervalMs } = this.#view
     const { saved } = this.#storage
-    // The last save lacked space, so health() fails until another one succeeds.
+    // The last save was postponed, so health() fails until another one succeeds.
     if (saved === undefined) return Math.min(saveIntervalMs ?? STEP_MS, STEP_MS)
     if (saveIntervalMs !== undefined) return saveIntervalMs
 
@@ -196,7 +196,7 @@ export class SaveSchedule<T, State> {
       this.#awaited = undefined
     }
     this.#wait()
-    // The log may have filled up meanwhile. A save that lacked space waits for the next step, or for the next 'pause'.
+    // The log may have filled up meanwhile. A postponed save waits for the next step, or for the next 'pause'.
     if (hasSucceeded) this.#saveIfNeeded()
   }
 }

@@ -4,6 +4,7 @@ import { internalsOf, type ViewHold } from '../../core/internals.js'
 import { isClosing } from '../../core/status.js'
 import type { EntryMetadata } from '../../core/types/entries.js'
 import type { WalBase } from '../../core/types/log.js'
+import { isShortage } from '../../file-system/io-error.js'
 import type { LoadResult, Snapshot } from '../snapshots/store.js'
 import type { StateAt } from './fold.js'
 import { isStoredAfter, openHold } from './hold.js'
@@ -121,16 +122,16 @@ export class ViewStorage<T, State> {
 
   /**
    * Encodes the state synchronously. close() can make a step fail, which is no error: it leaves what a crash would.
-   * With `mayPostpone`, the same goes for a full disk.
+   * With `mayPostpone`, the same goes for a lack of space or of file descriptors.
    */
   async save(latest: StateAt<State>, { mayPostpone = true } = {}): Promise<void> {
     try {
       await this.#takeSteps(latest)
     } catch (error) {
       if (isClosing(this.#wal)) return
-      if (!(mayPostpone && error instanceof WalError && error.code === 'WAL_NO_SPACE')) throw error
+      if (!(mayPostpone && isShortage(error))) throw error
       const path = this.#view.snapshots.directory
-      internalsOf(this.#wal)!.logger?.warn({ path, error }, 'no space left, snapshot postponed')
+      internalsOf(this.#wal)!.logger?.warn({ path, error }, 'no space or file descriptor left, snapshot postponed')
     }
   }
 

@@ -38,7 +38,7 @@ describe('on a full disk', () => {
 
     rename.mockRejectedValue(Object.assign(new Error(code), { code, errno: -constants.errno[code] }))
     expect(await firstValueFrom(view)).toBe(1)
-    expect(warnings()).toMatchObject([{ message: 'no space left, snapshot postponed' }])
+    expect(warnings()).toMatchObject([{ message: 'no space or file descriptor left, snapshot postponed' }])
     expect(fileSystem.listSync('/log/snapshots/count')).toEqual(files)
     expect(wal.consumers()).toMatchObject([{ checkpointIndex: 0 }])
 

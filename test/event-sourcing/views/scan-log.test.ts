@@ -475,7 +475,9 @@ test('without retention, keeps running on a full disk, but does not start withou
   await centsOf(view)
   await wal.appendBatch(sales(5))
   fileSystem.capacityBytes = 0
-  await expect.poll(() => warn).toHaveBeenCalledWith(expect.anything(), 'no space left, snapshot postponed')
+  await expect
+    .poll(() => warn)
+    .toHaveBeenCalledWith(expect.anything(), 'no space or file descriptor left, snapshot postponed')
   expect(await centsOf(view)).toBe(5)
 
   running.unsubscribe()
