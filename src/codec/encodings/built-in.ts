@@ -1,5 +1,5 @@
 import type { Encoding } from '../../core/types/entries.js'
-import { bytes, json, text } from './encoding.js'
+import { BUILT_IN_ENCODER, bytes, json, lineInputOf, text } from './encoding.js'
 import { structured } from './structured.js'
 import { isStructured } from './structured-names.js'
 
@@ -12,4 +12,10 @@ export const BUILT_IN_NAMES: readonly string[] = Object.keys(BUILT_IN)
 export function builtIn(name: string): Encoding<unknown, unknown> | undefined {
   if (isStructured(name)) return structured()
   return Object.hasOwn(BUILT_IN, name) ? BUILT_IN[name]!() : undefined
+}
+
+/** The name is not enough, because `{ ...json(), encode, decode }` keeps it. */
+export function isBuiltIn(encoding: Encoding<never, unknown>): boolean {
+  if (builtIn(encoding.name) === undefined) return false
+  return BUILT_IN_ENCODER in encoding.encode || lineInputOf(encoding) !== undefined
 }

@@ -1,3 +1,5 @@
+import type { Encoding } from '../types/entries.js'
+
 /** The state of a key after one of its entries, and the entries that it was built from. */
 export interface StoredState<State = unknown> {
   readonly state: State
@@ -14,6 +16,8 @@ export interface StoredState<State = unknown> {
 export interface StateCode {
   readonly name: string
   readonly source: string
+  /** Default: `structured()`. */
+  readonly encoding?: Encoding<unknown> | undefined
 }
 
 /** Keeps the states of keys across restarts. A failure costs only time, so neither method reports one. */

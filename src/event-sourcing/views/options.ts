@@ -1,4 +1,5 @@
 import { isConsumerName } from '../../checkpoints/name.js'
+import { assertDefaultIsSafe } from '../../codec/encodings/state.js'
 import { viewHoldName } from '../../core/hold-kind.js'
 import { internalsOf, localLogRule } from '../../core/internals.js'
 import { isListed } from '../../core/options.js'
@@ -44,7 +45,10 @@ export interface ScanLogOptions<T, State> {
    * view that `retention.holdForConsumers` does not list, because that may be the same view under an earlier name.
    */
   from?: 'start' | undefined
-  /** Serializes the state, as in `snapshotStore()`. The default takes plain data, including Map, Set and Date. */
+  /**
+   * Serializes the state, as in `snapshotStore()`. The default takes plain data, including Map, Set and Date.
+   * Required if the log has a custom encoding, which may encrypt.
+   */
   encoding?: Encoding<State> | undefined
   /**
    * Milliseconds between saves. On a writer, a full log ends the wait.
@@ -83,8 +87,9 @@ export function resolveView<T, State>(
   const path =
     directory === undefined ? viewDirectory(log.name, name) : absolutePath(`${directory}/${name}`, fileSystem)
   const snapshots = storeOfView(path, { revision, encoding, fileSystem: guardedFileSystem ?? fileSystem }, migrations)
-  claimName(wal, name, 'scanLog()')
   const isReplica = log.follower !== undefined && directory === undefined
+  if (encoding === undefined && !isReplica) assertDefaultIsSafe('scanLog()', log)
+  claimName(wal, name, 'scanLog()')
   const mayStartUnsaved = log.hasRetention || options.moveHold !== undefined
   return { ...options, name, snapshots, isReplica, mayStartUnsaved }
 }

@@ -9,6 +9,7 @@ import type { LoadResult, Snapshot } from '../snapshots/store.js'
 import type { StateAt } from './fold.js'
 import { isStoredAfter, openHold } from './hold.js'
 import type { View } from './options.js'
+import { assertKeepsDictionaries } from './prototype-check.js'
 import { RebuildCheck } from './rebuild.js'
 
 type Start<State> = Pick<Snapshot<State>, 'state' | 'index' | 'position'> & { path?: string }
@@ -94,6 +95,7 @@ export class ViewStorage<T, State> {
     const { snapshots, initial, isReplica } = this.#view
     const state = refusePromise('initial', initial())
     if (state === undefined) throw refusedResult('initial() returned no state. For an empty object, write () => ({})')
+    assertKeepsDictionaries(state, () => snapshots.roundTrip(state, index))
     // If a view with from: 'start' fails before its first state, a snapshot would later make it look lost.
     // Below the snapshots of another revision, it would make an interrupted rebuild look like a rollback.
     if (isReplica || !history.hasFirstEntry || hasOtherRevision)

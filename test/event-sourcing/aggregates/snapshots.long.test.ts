@@ -343,7 +343,6 @@ describe('storing', () => {
       new Empty(),
       new Items(),
       new Index(),
-      Object.create(null),
       { [Symbol('s')]: 1 },
       Object.assign([], { note: new Empty() }),
       Object.assign(new Map(), { note: 1 }),
