@@ -19,7 +19,9 @@ import { scanLog } from '../../src/rxjs.js'
 import { decodeSnapshot } from '../../src/segments/snapshots/snapshot-file.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
+import { CAN_SHARE } from '../helpers/platform.js'
 import { scrambled } from '../helpers/scrambled.js'
+import { openInRole } from '../helpers/shared/roles.js'
 import { walError } from '../helpers/waiting.js'
 
 const SECRET = 'ann@example.org'
@@ -153,6 +155,13 @@ test("structured() stores an entry in V8's format 15 on a runtime that writes 16
 })
 
 describe('the prototypes of a view', () => {
+  test("structured() restores them from a snapshot's bytes, as in a manual recovery", async () => {
+    const initial = () => Object.create(null)
+    const { fs } = await restart(loaders['scanLog()']!, { initial, evolve: initial })
+    const { state } = decodeSnapshot(stateFiles(fs)[0]!) as { state: Buffer }
+    expect(Object.getPrototypeOf(structured().decode(state))).toBe(null)
+  })
+
   test('a key named __proto__ is an ordinary one, also in the copy of update()', async () => {
     const wal = track(await openLog(undefined, { encoding: json<string>() }))
     const view = scanLog(wal, 'carts', {
@@ -236,6 +245,14 @@ test('the view of a follower needs an encoding if the log has a custom one', asy
   await open(fileSystem, encoding)
   await using follower = await followWal('/log', { fileSystem, encoding })
   expect(() => scanLog(follower, 'state', { ...latest, directory: '/views' })).toThrow(expect.objectContaining(REFUSAL))
+})
+
+test.runIf(CAN_SHARE)('a shared log with a custom encoding refuses the default for a state', async () => {
+  const { wal, owned } = await openInRole('a non-owner', { encoding: scrambled(json<string>()) })
+  const saving = snapshotStore(`${wal.directory}/snapshots/state`).save(wal, 0, SECRET)
+  await expect(saving).rejects.toMatchObject(REFUSAL)
+  expect(() => scanLog(owned, 'state', latest)).toThrow(expect.objectContaining(REFUSAL))
+  expect(() => aggregates(owned, { ...latest, snapshots: 'state' })).toThrow(expect.objectContaining(REFUSAL))
 })
 
 test('aggregates() warns, and stores no state that its encoding would change', async () => {

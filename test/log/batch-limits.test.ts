@@ -27,7 +27,8 @@ const ON_A_WRITER: Way<Wal<string>>[] = [
   ],
   [
     'update()',
-    (wal, values) => scanLog(wal, 'count', { initial: () => 0, evolve: n => n + 1, revision: 1 }).update(() => values),
+    (wal, values) =>
+      scanLog(wal, 'count', { initial: () => 0, evolve: n => n + 1, encoding: json<number>() }).update(() => values),
   ],
 ]
 

@@ -2,6 +2,7 @@
 import { pipeline } from 'node:stream/promises'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
+import { isBuiltIn } from '../../src/codec/encodings/built-in.js'
 import { MAX_DEPTH } from '../../src/core/depth.js'
 import { MemoryStorage, openMemoryWal, SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import {
@@ -94,7 +95,8 @@ async function expectUsable(wal: Wal<unknown>, encoding: Encoding<unknown>, expe
   await deadLetterAll(wal, other)
   expect((await other.get(1)).data).toEqual(data)
 
-  const snapshots = snapshotStore('/snapshots', { fileSystem: new SimulatedFileSystem() })
+  const ofState = isBuiltIn(encoding) ? undefined : structured()
+  const snapshots = snapshotStore('/snapshots', { fileSystem: new SimulatedFileSystem(), encoding: ofState })
   await snapshots.save(wal, 1, data)
   expect((await snapshots.load(wal))!.state).toEqual(data)
 }

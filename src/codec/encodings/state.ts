@@ -5,7 +5,6 @@ import type { Encoding } from '../../core/types/entries.js'
 import { invalidOption } from '../../core/validate.js'
 import { isBuiltIn } from './built-in.js'
 import { decodeData, encodeOwned } from './encoding.js'
-import { withPlainStructured } from './structured.js'
 
 export function encodeState<State>(encoding: Encoding<State, unknown>, state: State): Uint8Array {
   return withStateDepth(() => encodeOwned(encoding, state))
@@ -17,7 +16,7 @@ export function decodeState<State>(
   bytes: Buffer,
   { index, timestamp }: { index: number; timestamp: number },
 ): State {
-  return withPlainStructured(() => decodeData(encoding, bytes, index, { index, term: 0, timestamp, checksum: 0 }))
+  return decodeData(encoding, bytes, index, { index, term: 0, timestamp, checksum: 0 })
 }
 
 /**

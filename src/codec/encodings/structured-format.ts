@@ -29,14 +29,14 @@ function asVersion15(bytes: Buffer): Buffer {
   return bytes
 }
 
-export function deserialize(stored: Buffer, { withPrototypes }: { withPrototypes: boolean }): unknown {
+export function deserialize(stored: Buffer): unknown {
   try {
     // Bun has no DefaultDeserializer, and its typed arrays already have their own memory.
     if (nameOfFormat(stored) !== 'structured') return builtin('v8').deserialize(stored)
     const reader = owningReader(stored)
     reader.readHeader()
     const value: unknown = reader.readValue()
-    if (withPrototypes) restorePrototypes(reader, stored)
+    restorePrototypes(reader, stored)
     return value
   } catch (cause) {
     // The name of an older log does not tell which runtime has written it.

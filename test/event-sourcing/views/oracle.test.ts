@@ -5,7 +5,7 @@ import { firstValueFrom } from 'rxjs'
 import { describe, expect, test } from 'vitest'
 import { BUILT_IN_NAMES, builtIn } from '../../../src/codec/encodings/built-in.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { type Encoding, type Entry, openWal } from '../../../src/index.js'
+import { type Encoding, type Entry, openWal, structured } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { turns } from '../../helpers/waiting.js'
@@ -151,7 +151,11 @@ describe.each(['binary', 'ndjson'] as const)('in the %s format', format => {
     async encoding => {
       await using wal = await openWal('/log', { encoding, format, fileSystem: new SimulatedFileSystem() })
       await wal.appendBatch([Buffer.from('1'), Buffer.from('2')])
-      const view = scanLog(wal, 'last', { initial: (): Buffer => Buffer.of(), evolve: (_, data) => data })
+      const view = scanLog(wal, 'last', {
+        initial: (): Buffer => Buffer.of(),
+        evolve: (_, data) => data,
+        encoding: structured<Buffer>(),
+      })
       expect(Buffer.from((await firstValueFrom(view)).buffer).toString()).toBe('2')
     },
   )
