@@ -13,6 +13,7 @@ export async function request<T>(method: string, path: string, params: Params = 
   if (!response.ok || body === undefined)
     throw Object.assign(new Error(body?.error ?? `Unexpected response (HTTP ${response.status}).`), {
       code: body?.code,
+      status: response.status,
     })
   return body as T
 }
@@ -23,4 +24,10 @@ export function get<T>(path: string, params?: Params, signal?: AbortSignal): Pro
 
 export function errorMessage(error: unknown): string {
   return error instanceof Error ? error.message : String(error)
+}
+
+/** Whether the request got no answer, or only that of a proxy, so that it can succeed later. */
+export function isUnreachable(error: unknown): boolean {
+  const { status } = error as { status?: number }
+  return status === undefined || status >= 502
 }

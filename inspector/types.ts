@@ -4,11 +4,12 @@ import type { Forecast } from '../src/extensions/inspector/forecast.js'
 import type { Sample } from '../src/extensions/inspector/sampler.js'
 import type { SegmentReport } from '../src/extensions/inspector/state.js'
 import type { VerificationState } from '../src/extensions/inspector/verification.js'
+import type { Exporter } from './use-export.js'
 
 export type { EntryPage, EntryQuery, EntryReport, EntryRow } from '../src/extensions/inspector/entries.js'
 export type { KeyPage } from '../src/extensions/inspector/keys.js'
 export type { Sample, SegmentReport, VerificationState }
-export type Consumer = ReturnType<typeof consumerReport> & { isView?: true }
+export type Consumer = ReturnType<typeof consumerReport> & { isView?: true; isConcurrent?: true }
 
 /** The response of `api/state`. Unknown facts are omitted. */
 export interface State {
@@ -20,7 +21,11 @@ export interface State {
   reasons: string[]
   samples: Sample[]
   generation: string
-  allowChanges: boolean
+  /** Absent if changes are allowed. */
+  readOnlyReason?: string
+  /** Set if no follower can read the log. Only `reasons`, `verification` and `segments` then describe it. */
+  isUnreadable?: true
+  mayHaveErased?: boolean
   retention: { maxSegments?: number; maxBytes?: number; maxAgeMs?: number }
   verification: VerificationState
   firstIndex?: number
@@ -42,4 +47,5 @@ export interface ViewProps {
   params: URLSearchParams
   /** The last 15 minutes, oldest first. */
   samples: Sample[]
+  exporter: Exporter
 }

@@ -1,4 +1,4 @@
-import { useEffect, useLayoutEffect, useReducer, useRef, useState } from 'preact/hooks'
+import { useEffect, useLayoutEffect, useReducer, useState } from 'preact/hooks'
 import { errorMessage, get } from '../api.js'
 import { Alert, KeyLink } from '../components.jsx'
 import { formatCount, formatTime } from '../format.js'
@@ -13,20 +13,12 @@ export function Keys({ state: { generation }, params }: ViewProps) {
   const [draft, setDraft] = useState(prefix)
   const [searches, search] = useReducer<number, void>(count => count + 1, 0)
   const [{ page, error }, setResult] = useState<{ page?: KeyPage; error?: string }>({})
-  /** Maps the `after` of each visited page to that of the page before it, because keys() only pages forward. */
-  const previousPages = useRef(new Map<string, string>()).current
-  useLayoutEffect(() => {
-    setDraft(prefix)
-    previousPages.clear()
-  }, [prefix])
+  useLayoutEffect(() => setDraft(prefix), [prefix])
   useEffect(() => {
     const controller = new AbortController()
     setResult({})
     get<KeyPage>('keys', { prefix, after }, controller.signal).then(
-      page => {
-        if (page.next !== undefined) previousPages.set(page.next, after)
-        setResult({ page })
-      },
+      page => setResult({ page }),
       cause => controller.signal.aborted || setResult({ error: errorMessage(cause) }),
     )
     return () => controller.abort()
@@ -36,12 +28,14 @@ export function Keys({ state: { generation }, params }: ViewProps) {
     if (draft === prefix && after === '') search()
     else location.assign(viewUrl('keys', { prefix: draft, after: '' }))
   }
-  const pageButton = (label: string, target: string | undefined) => (
-    <button
-      type="button"
-      disabled={target === undefined || target === after}
-      onClick={() => location.assign(viewUrl('keys', { after: target! }))}
-    >
+  const open = (target: string) => location.assign(viewUrl('keys', { after: target }))
+  const openPrevious = () =>
+    get<{ after: string }>('previous-keys', { prefix, after }).then(
+      previous => open(previous.after),
+      cause => setResult({ page, error: errorMessage(cause) }),
+    )
+  const pageButton = (label: string, isEnabled: boolean, onClick: () => void) => (
+    <button type="button" disabled={!isEnabled} onClick={onClick}>
       {label}
     </button>
   )
@@ -62,9 +56,9 @@ export function Keys({ state: { generation }, params }: ViewProps) {
         </button>
         <span class="spacer" />
         <span class="controls">
-          {pageButton('First', '')}
-          {pageButton('Previous', previousPages.get(after))}
-          {pageButton('Next', page?.next)}
+          {pageButton('First', after !== '', () => open(''))}
+          {pageButton('Previous', after !== '', openPrevious)}
+          {pageButton('Next', page?.next !== undefined && page.next !== after, () => open(page!.next!))}
         </span>
       </form>
       <Alert>{error}</Alert>
@@ -77,6 +71,16 @@ export function Keys({ state: { generation }, params }: ViewProps) {
           {after ? 'No more keys.' : prefix ? `No key starts with "${prefix}".` : 'This log has no keys.'}
         </p>
       )}
+      <p class="dim" data-testid="deleted-keys">
+        A deleted key is not listed.{' '}
+        {prefix === '' ? (
+          'To see its history, search for the whole key.'
+        ) : (
+          <>
+            If you are looking for one, open the history of <KeyLink entry={{ key: prefix }} />.
+          </>
+        )}
+      </p>
     </>
   )
 }

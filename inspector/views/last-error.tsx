@@ -4,7 +4,10 @@ import type { Consumer } from '../types.js'
 
 interface LastErrorProps {
   consumer: Consumer
-  allowChanges: boolean
+  /** Undefined if changes are allowed. */
+  readOnlyReason: string | undefined
+  /** Whether the page is served by the service, which must then keep running. */
+  isEmbedded: boolean
   onIsolate: () => void
   onSkip: (index: number) => void
 }
@@ -16,7 +19,7 @@ export function LastError(props: LastErrorProps) {
   if (step === 'passed')
     return (
       <p class="dim">
-        A seek has skipped the entry that failed. Start the service to resume at entry{' '}
+        A seek has skipped the entry that failed. {startText(props)} to resume at entry{' '}
         {formatCount(checkpointIndex + 1)}.
       </p>
     )
@@ -37,38 +40,56 @@ export function LastError(props: LastErrorProps) {
   )
 }
 
-function NextStep({
-  consumer: { step, failedIndex, lastFailedIndex },
-  allowChanges,
-  onIsolate,
-  onSkip,
-}: LastErrorProps) {
+function startText({ isEmbedded }: LastErrorProps): string {
+  return isEmbedded ? 'Run the consumer again' : 'Start the service'
+}
+
+function NextStep(props: LastErrorProps) {
+  const { consumer, readOnlyReason, isEmbedded, onIsolate, onSkip } = props
+  const { step, state, checkpointIndex, failedIndex, lastFailedIndex, isConcurrent } = consumer
+  if (failedIndex === undefined) return null
   if (step === 'restart')
     return (
       <p class="warn">
-        Start the service. The handler gets these entries one at a time, so its next error names the entry.
+        {startText(props)}. The handler gets these entries one at a time, so its next error names the entry.
       </p>
     )
-  if (step === 'isolate')
+  if (step === 'isolate') {
+    const stop = isEmbedded ? (state === 'stopped' ? '' : 'stop the consumer, ') : 'stop the service, '
     return (
       <>
         <p class="dim">
-          The handler got them in one call. To find the entry, stop the service,{' '}
-          {!allowChanges && 'restart the inspector with --allow-changes, '}
-          press "Find the entry", and start the service. That skips nothing, but the entries of that call before the
-          failing one are delivered again.
+          The handler got them in one call. To find the entry, {stop}press "Find the entry", and{' '}
+          {startText(props).toLowerCase()}. That skips nothing, but the entries of that call before the failing one are
+          delivered again.
         </p>
-        {allowChanges && (
+        {readOnlyReason === undefined && (
           <button type="button" onClick={onIsolate}>
             Find the entry
           </button>
         )}
       </>
     )
-  if (step !== 'skip' || !allowChanges) return null
+  }
+  if (isConcurrent)
+    return (
+      <p class="dim">
+        It runs with concurrency, so a seek would also skip entries of other keys. Fix the cause of the error. To give
+        up only this entry, have onError return 'skip' or 'dead-letter' for index {failedIndex}.
+      </p>
+    )
+  if (step !== 'skip') return null
+  if (checkpointIndex + 1 < failedIndex)
+    return (
+      <p class="dim">
+        It resumes at entry {formatCount(checkpointIndex + 1)}, so a seek past the failure would skip other entries too.{' '}
+        {startText(props)} to deliver those first.
+      </p>
+    )
+  if (readOnlyReason !== undefined) return null
   return (
     <div>
-      <button type="button" onClick={() => onSkip(lastFailedIndex ?? failedIndex!)}>
+      <button type="button" onClick={() => onSkip(lastFailedIndex ?? failedIndex)}>
         {lastFailedIndex === undefined ? `Skip entry ${formatCount(failedIndex)}…` : 'Skip their batch…'}
       </button>
     </div>

@@ -19,8 +19,9 @@ export function Overview({ state, samples }: ViewProps) {
     ['Syncs/s', formatCount(state.isWriter ? ratesOf(samples, 'syncs').at(-1) : undefined)],
   ] as const
   const contents = [
-    ['Entries', formatCount(entries)],
-    ['Consumers', formatCount(state.consumers?.length)],
+    [state.mayHaveErased ? 'Entries, including erased' : 'Entries', formatCount(entries)],
+    ['Consumers', formatCount(state.consumers?.filter(({ isView }) => !isView).length)],
+    ['Views', state.consumers?.filter(({ isView }) => isView).length || undefined],
   ] as const
   return (
     <>

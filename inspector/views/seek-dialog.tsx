@@ -1,25 +1,34 @@
-import { useEffect, useRef, useState } from 'preact/hooks'
+import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks'
 import type { SeekEffect } from '../../src/extensions/admin/consumer-changes.js'
 import { errorMessage, request } from '../api.js'
 import { Alert } from '../components.jsx'
-import { formatCount, plural } from '../format.js'
+import { formatCount, parseIndex, plural } from '../format.js'
 
 interface SeekDialogProps {
   name: string
   initial: number
-  /** Gets a description of the seek, if there was one. */
-  onDone: (confirmation?: string) => void
+  writerState: string | undefined
+  /** Gets the seek, if there was one. */
+  onDone: (done?: SeekEffect) => void
 }
 
 /** Shows what the server says that a seek would skip or redeliver, before applying it. */
-export function SeekDialog({ name, initial, onDone }: SeekDialogProps) {
+export function SeekDialog({ name, initial, writerState, onDone }: SeekDialogProps) {
   const dialog = useRef<HTMLDialogElement>(null)
-  const [to, setTo] = useState(String(initial))
+  const summary = useRef<HTMLParagraphElement>(null)
+  const field = useRef<HTMLInputElement>(null)
+  const [text, setText] = useState(String(initial))
+  const to = String(parseIndex(text.trim()) ?? text.trim())
   const [{ preview, error }, setResult] = useState<{ preview?: SeekEffect & { to: string }; error?: string }>({})
   const [isSeeking, setSeeking] = useState(false)
   useEffect(() => dialog.current?.showModal(), [])
   const fail = (cause: unknown) => setResult({ error: errorMessage(cause) })
   const effect = preview?.to === to ? preview : undefined
+  // The button that had the focus is gone once the summary appears or disappears.
+  useLayoutEffect(() => (effect ? summary : field).current?.focus(), [effect])
+  useEffect(() => {
+    if (writerState === 'closed' || writerState === 'crashed') setResult(({ preview }) => ({ preview }))
+  }, [writerState])
 
   const showPreview = (event: Event) => {
     event.preventDefault()
@@ -28,13 +37,10 @@ export function SeekDialog({ name, initial, onDone }: SeekDialogProps) {
       fail,
     )
   }
-  const confirm = () => {
+  const confirm = ({ formerIndex, nextIndex }: SeekEffect) => {
     setSeeking(true)
-    request<SeekEffect>('POST', 'seek', { consumer: name, to })
-      .then(
-        done => onDone(`${name} resumes at entry ${formatCount(done.nextIndex)}. ${describeSeek(done, 'done')}`),
-        fail,
-      )
+    request<SeekEffect>('POST', 'seek', { consumer: name, to, formerIndex, nextIndex })
+      .then(onDone, fail)
       .finally(() => setSeeking(false))
   }
   const cancel = (
@@ -51,10 +57,11 @@ export function SeekDialog({ name, initial, onDone }: SeekDialogProps) {
         <label>
           Next entry (an index, start or end){' '}
           <input
+            ref={field}
             required
-            pattern="[1-9][0-9]*|start|end"
-            value={to}
-            onInput={event => setTo(event.currentTarget.value)}
+            pattern=" *([1-9][0-9]*|[1-9][0-9]{0,2}(,[0-9]{3})+|start|end) *"
+            value={text}
+            onInput={event => setText(event.currentTarget.value)}
           />
         </label>
         {!effect && (
@@ -69,11 +76,11 @@ export function SeekDialog({ name, initial, onDone }: SeekDialogProps) {
       <Alert>{error}</Alert>
       {effect && (
         <>
-          <p class="warn effect" data-testid="effect" role="status">
+          <p ref={summary} tabIndex={-1} class="warn effect" data-testid="effect" role="status">
             {[describeSeek(effect, 'planned'), ...effect.warnings].join(' ')}
           </p>
           <div class="controls">
-            <button type="button" class="primary" disabled={isSeeking} onClick={confirm}>
+            <button type="button" class="primary" disabled={isSeeking} onClick={() => confirm(effect)}>
               Confirm seek
             </button>
             {cancel}
@@ -84,7 +91,7 @@ export function SeekDialog({ name, initial, onDone }: SeekDialogProps) {
   )
 }
 
-function describeSeek({ formerIndex, nextIndex }: SeekEffect, phase: 'planned' | 'done'): string {
+export function describeSeek({ formerIndex, nextIndex }: SeekEffect, phase: 'planned' | 'done'): string {
   if (nextIndex === formerIndex) return 'No entry is skipped.'
   const [first, last] = [Math.min(nextIndex, formerIndex), Math.max(nextIndex, formerIndex) - 1]
   const isOne = first === last

@@ -2,14 +2,16 @@ import { useState } from 'preact/hooks'
 import { Facts } from '../components.jsx'
 import { formatBytes, formatCount, formatTime, plural } from '../format.js'
 import { entriesUrl } from '../route.js'
-import type { SegmentReport, VerificationState, ViewProps } from '../types.js'
+import type { SegmentReport, State, ViewProps } from '../types.js'
+import { firstDamaged, Verdict } from './verify.jsx'
 
 /** Beyond this, each bar represents several segments. */
 const MAX_BARS = 600
 
-export function Segments({ state: { segments = [], stats, verification, firstIndex = 1 } }: ViewProps) {
+export function Segments({ state }: Pick<ViewProps, 'state'>) {
+  const { segments = [], verification, firstIndex = 1, isUnreadable } = state
   const [selectedId, setSelectedId] = useState<number>()
-  const selected = segments.find(({ id }) => id === selectedId) ?? segments.at(-1)
+  const selected = segments.find(({ id }) => id === selectedId) ?? firstDamaged(state) ?? segments.at(-1)
   if (selected === undefined) return <p class="card empty">This log has no segment files.</p>
   const groupSize = Math.ceil(segments.length / MAX_BARS)
   const bars = Array.from({ length: Math.ceil(segments.length / groupSize) }, (_, i) => {
@@ -26,7 +28,7 @@ export function Segments({ state: { segments = [], stats, verification, firstInd
     <>
       <section class="card">
         <h2>
-          {plural(segments.length, 'segment')}, {formatBytes(stats?.usedBytes)}
+          {plural(segments.length, 'segment')}, {formatBytes(state.stats?.usedBytes ?? storedBytes)}
           {isCompressed && `, compressed to ${formatBytes(storedBytes)}`}
         </h2>
         <p class="dim">
@@ -63,10 +65,11 @@ export function Segments({ state: { segments = [], stats, verification, firstInd
             ['First epoch', formatCount(selected.epoch)],
             ['First entry', selected.entries === 0 ? 'none' : formatTime(selected.firstTimestamp)],
             ['Last entry', selected.entries === 0 ? 'none' : formatTime(selected.lastTimestamp)],
-            ['Integrity', describeIntegrity(selected, verification)],
+            ['Integrity', describeIntegrity(selected, state)],
           ]}
         />
-        {selected.entries > 0 && (
+        {selected.findings.length > 0 && <Verdict verification={verification} />}
+        {selected.entries > 0 && !isUnreadable && (
           <a class="button" href={entriesUrl({ index: Math.max(firstIndex, selected.firstIndex) })}>
             Browse entries
           </a>
@@ -86,8 +89,9 @@ function describeSize({ bytes, compressedBytes }: SegmentReport): string {
   return formatBytes(bytes) + (compressedBytes === undefined ? '' : `, compressed to ${formatBytes(compressedBytes)}`)
 }
 
-function describeIntegrity(segment: SegmentReport, verification: VerificationState): string {
+function describeIntegrity(segment: SegmentReport, { verification, isUnreadable }: State): string {
   if (segment.findings.length > 0) return segment.findings.join(', ')
+  if (verification.kind === 'done' && isUnreadable) return 'no findings'
   if (verification.kind !== 'done' || segment.firstIndex > verification.lastIndex) return 'not verified'
   const extent = segment.lastIndex > verification.lastIndex ? ` up to entry ${formatCount(verification.lastIndex)}` : ''
   return `verified${extent} at ${formatTime(verification.at)}`

@@ -1,12 +1,13 @@
 import { useState } from 'preact/hooks'
 import { errorMessage, request } from '../api.js'
 import { formatBytes, formatTime, plural } from '../format.js'
-import type { VerificationState, ViewProps } from '../types.js'
+import type { SegmentReport, State, VerificationState, ViewProps } from '../types.js'
 
-export function Verify({ state }: ViewProps) {
+export function Verify({ state }: Pick<ViewProps, 'state'>) {
   const [error, setError] = useState<string>()
   const { verification } = state
   const isRunning = verification.kind === 'running'
+  const isDamaged = firstDamaged(state) !== undefined
   const send = (method: string) =>
     request(method, 'verify').then(
       () => setError(undefined),
@@ -30,7 +31,27 @@ export function Verify({ state }: ViewProps) {
       <div aria-live="polite" data-testid="verification">
         <Result verification={verification} />
       </div>
+      {isDamaged && (
+        <a class="button" href="#segments">
+          Show the damaged segment
+        </a>
+      )}
+      <Verdict verification={verification} />
     </section>
+  )
+}
+
+/** A gap is the record of an earlier repair. */
+export function firstDamaged({ segments }: State): SegmentReport | undefined {
+  return segments?.find(({ findings }) => findings.some(kind => kind !== 'gap'))
+}
+
+export function Verdict({ verification: { verdict } }: { verification: VerificationState }) {
+  if (verdict === undefined) return null
+  return (
+    <p class="notice warn" data-testid="verdict">
+      Result: {verdict}
+    </p>
   )
 }
 
@@ -54,7 +75,7 @@ function Result({ verification }: { verification: VerificationState }) {
   }
 }
 
-function Report({ report, at }: Extract<VerificationState, { kind: 'done' }>) {
+function Report({ report, at }: VerificationState & { kind: 'done' }) {
   const { entries, bytes, findings, throughPageCache } = report
   return (
     <>

@@ -77,15 +77,30 @@ export async function previewSeek(
   return { ...move, warnings: [...checkpointWarnings(stored, move), ...rangeWarnings(consumer, move)] }
 }
 
+/** `shown` is the preview that an operator has confirmed. The seek then does exactly that, or is refused. */
 export async function seekConsumer(
   wal: WalBase<unknown>,
   consumer: InspectedConsumer,
   to: SeekTarget,
+  shown?: Move,
 ): Promise<SeekEffect> {
   const effect = await previewSeek(wal, consumer, to)
+  // Entries that were appended after the preview are not skipped. On a busy log, a refusal would never end.
+  const hasGrown = to === 'end' && shown !== undefined && shown.nextIndex < effect.nextIndex
+  if (hasGrown) effect.nextIndex = shown.nextIndex
+  if (shown !== undefined) assertUnchanged(consumer.name, shown, effect)
   // After a truncation, a seek can refuse the index of the end, but never 'end' itself.
-  await withClosing(wal.consumer(consumer.name), handle => handle.seek(to))
+  await withClosing(wal.consumer(consumer.name), handle => handle.seek(hasGrown ? shown.nextIndex : to))
   return effect
+}
+
+function assertUnchanged(name: string, shown: Move, now: Move): void {
+  if (shown.formerIndex === now.formerIndex && shown.nextIndex === now.nextIndex) return
+  const change =
+    shown.formerIndex === now.formerIndex
+      ? `The target is now entry ${now.nextIndex}, and not ${shown.nextIndex}.`
+      : `The next entry of '${name}' is now ${now.formerIndex}, and not ${shown.formerIndex}. If it keeps moving, stop it first.`
+  throw new WalError('WAL_MISMATCH', `The summary is out of date, so nothing was changed. ${change}`)
 }
 
 /** Makes the consumer's next run pass the entries of its failed call one at a time. It skips nothing. */

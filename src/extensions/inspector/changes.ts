@@ -1,14 +1,32 @@
 import type { WalBase } from '../../core/types/log.js'
 import type { InspectedConsumer } from '../admin/consumer-report.js'
 import { HttpError } from './http.js'
-import type { StateConfig } from './state.js'
+import type { InspectorOptions } from './options.js'
+import type { InspectedLog } from './source.js'
+
+interface ChangeConfig {
+  log: InspectedLog
+  options: InspectorOptions
+}
 
 const STOP_THE_SERVICE = 'Stop the service first. It has the log open, so its consumers cannot be changed from here.'
 
+/** Why nothing can be changed, and the next step. Undefined if changes are allowed. */
+export function readOnlyReason({ isWriter, change }: InspectedLog, options: InspectorOptions): string | undefined {
+  if (change === undefined)
+    return 'The inspector of a follower is read-only. To make changes, run "walrus-wal inspect" with --allow-changes.'
+  if (options.allowChanges) return undefined
+  const step = isWriter ? 'pass allowChanges: true to inspectorFor()' : 'restart it with --allow-changes'
+  return `The inspector is read-only. To make changes, ${step}.`
+}
+
 /** Throws unless the inspector can change this consumer now. */
-export async function consumerToChange({ log, options }: StateConfig, name: string | null): Promise<InspectedConsumer> {
-  if (!options.allowChanges || log.change === undefined)
-    throw new HttpError(403, 'The inspector is read-only. Restart it with allowChanges (--allow-changes).')
+export async function consumerToChange(
+  { log, options }: ChangeConfig,
+  name: string | null,
+): Promise<InspectedConsumer> {
+  const reason = readOnlyReason(log, options)
+  if (reason !== undefined) throw new HttpError(403, reason)
   const consumer = (await log.consumers()).find(candidate => candidate.name === name)
   if (consumer === undefined) throw new HttpError(404, `There is no consumer '${name ?? ''}'.`)
 
@@ -19,7 +37,7 @@ export async function consumerToChange({ log, options }: StateConfig, name: stri
 }
 
 export async function changeConsumer<Result>(
-  config: StateConfig,
+  config: ChangeConfig,
   name: string | null,
   change: (wal: WalBase<unknown>, consumer: InspectedConsumer) => Promise<Result>,
 ): Promise<Result> {

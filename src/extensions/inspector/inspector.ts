@@ -1,18 +1,15 @@
 import { randomBytes } from 'node:crypto'
-import { localLogRule } from '../../core/internals.js'
+import { internalsOf, localLogRule } from '../../core/internals.js'
 import type { WalBase } from '../../core/types/log.js'
 import { checkArgument } from '../../core/validate.js'
-import { systemClock } from '../../util/clock.js'
 import { createHandler, handleWeb, type Inspector } from './adapters.js'
-import { CompressedSizes } from './compressed-sizes.js'
-import { Epochs } from './epochs.js'
 import { Guard } from './guard.js'
 import { HttpError, type HttpRequest, type HttpResponse, jsonResponse } from './http.js'
 import { checkInspectorOptions, type InspectorOptions } from './options.js'
 import { dispatch } from './routes.js'
-import { Sampler } from './sampler.js'
+import { endSession, type Session, startSession } from './session.js'
 import { type InspectedLog, inspectedLog } from './source.js'
-import { Verification } from './verification.js'
+import { failedFollower, type UnreadableLog } from './unreadable.js'
 
 const TOKEN_BYTES = 24
 
@@ -38,38 +35,49 @@ const HEADERS = {
  */
 export function inspectorFor(wal: WalBase<unknown>, options: InspectorOptions = {}): Inspector {
   checkArgument('inspectorFor()', 'wal', wal, localLogRule)
-  return createInspector(inspectedLog(wal), options)
+  const log = inspectedLog(wal)
+  let failed: UnreadableLog | undefined
+  return createInspector(async () => {
+    const { failure } = internalsOf(wal)!.log
+    // A follower that has failed still shows the log as it was, which may have been replaced since.
+    if (failure !== undefined && !log.isWriter) failed ??= failedFollower(log, failure.message)
+    return failed ?? log
+  }, options)
 }
 
-/** Like `inspectorFor`, with a custom data source. */
-export function createInspector(log: InspectedLog, options: InspectorOptions): Inspector {
+/** Like `inspectorFor`, with a data source that can change between two requests. */
+export function createInspector(
+  currentLog: () => Promise<InspectedLog | UnreadableLog>,
+  options: InspectorOptions,
+): Inspector {
   checkInspectorOptions(options)
   const token = options.token === false ? undefined : (options.token ?? randomBytes(TOKEN_BYTES).toString('base64url'))
   const guard = new Guard(token, options)
-  const sampler = new Sampler(log, systemClock)
-  const verification = new Verification(log.reader)
-  const config = {
-    log,
-    options,
-    sampler,
-    verification,
-    epochs: new Epochs(log.reader.directory),
-    compressedSizes: new CompressedSizes(),
-  }
+  let session: Session | undefined
   let isClosed = false
+  const assertOpen = () => {
+    if (isClosed) throw new HttpError(410, 'The inspector was closed.')
+  }
+  const currentSession = async (): Promise<Session> => {
+    const log = await currentLog()
+    assertOpen()
+    if (session?.log === log) return session
+    if (session !== undefined) endSession(session)
+    session = startSession(log, options)
+    return session
+  }
   const handle = async (request: HttpRequest): Promise<HttpResponse> => {
     try {
       guard.authorize(request)
-      if (isClosed) throw new HttpError(410, 'The inspector was closed.')
-      return withSecurityHeaders(await dispatch(request, config))
+      assertOpen()
+      return withSecurityHeaders(await dispatch(request, currentSession))
     } catch (error) {
       return withSecurityHeaders(errorResponse(error))
     }
   }
   const close = () => {
     isClosed = true
-    sampler.close()
-    verification.stop()
+    if (session !== undefined) endSession(session)
   }
   const fetch: Inspector['fetch'] = request => handleWeb(request, handle, { base: options.path ?? '/' })
   return Object.assign(createHandler(handle, options.path), { token, fetch, close }) as Inspector

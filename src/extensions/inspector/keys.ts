@@ -15,8 +15,7 @@ export interface KeyPage {
 
 /** Lists one page of keys in sorted order. An empty `after` starts at the first key. */
 export async function listKeys(reader: WalBase<unknown>, prefix: string, after: string): Promise<KeyPage> {
-  const scope = prefix === '' ? {} : { keyPrefix: prefix }
-  const names = await reader.keys({ ...scope, after: after || undefined, limit: PAGE_KEYS + 1 }).toArray()
+  const names = await reader.keys({ ...scopeOf(prefix), after: after || undefined, limit: PAGE_KEYS + 1 }).toArray()
   const keys: KeyRow[] = []
   for (const key of names.slice(0, PAGE_KEYS)) {
     try {
@@ -30,4 +29,19 @@ export async function listKeys(reader: WalBase<unknown>, prefix: string, after: 
     }
   }
   return { keys, next: names.length > PAGE_KEYS ? names[PAGE_KEYS - 1] : undefined }
+}
+
+/** The `after` value of the page that ends with `key`. keys() only reads forward, so this starts at the first key. */
+export async function previousPage(reader: WalBase<unknown>, prefix: string, key: string): Promise<string> {
+  const [next] = await reader.keys({ ...scopeOf(prefix), after: key, limit: 1 }).toArray()
+  const recent: string[] = []
+  for await (const name of reader.keys(scopeOf(prefix))) {
+    if (name === next) break
+    if (recent.push(name) > PAGE_KEYS + 1) recent.shift()
+  }
+  return recent.length > PAGE_KEYS ? recent[0]! : ''
+}
+
+function scopeOf(prefix: string): { keyPrefix?: string } {
+  return prefix === '' ? {} : { keyPrefix: prefix }
 }

@@ -6,14 +6,23 @@ import { findAsset } from './assets.js'
 import { changeConsumer, consumerToChange } from './changes.js'
 import { exportEntries, indexAt, listEntries, MAX_PAGE_ENTRIES, readEntry, readRows, searchEntries } from './entries.js'
 import { HttpError, type HttpRequest, type HttpResponse, jsonResponse, textResponse } from './http.js'
-import { listKeys } from './keys.js'
+import { listKeys, previousPage } from './keys.js'
+import { isReadable, type Session } from './session.js'
 import { readState, type StateConfig } from './state.js'
+import { unreadableState } from './unreadable.js'
 
 /** Resolves to the JSON body of the response. */
-type Route = (config: StateConfig, query: URLSearchParams) => unknown
+type Route<Config = StateConfig> = (config: Config, query: URLSearchParams) => unknown
+
+/** These also work on a log that cannot be read. */
+const sessionRoutes: Readonly<Record<string, Route<Session>>> = {
+  'GET api/state': (session, query) =>
+    isReadable(session) ? readState(session, numberParam(query, 'since', 0)) : unreadableState(session),
+  'POST api/verify': ({ verification }) => verification.start(),
+  'DELETE api/verify': ({ verification }) => verification.stop(),
+}
 
 const routes: Readonly<Record<string, Route>> = {
-  'GET api/state': (config, query) => readState(config, numberParam(query, 'since', 0)),
   'GET api/entries': ({ log }, query) =>
     listEntries(log.reader, numberParam(query, 'from', 1), numberParam(query, 'count', 100)),
   'GET api/entry': ({ log }, query) => readEntry(log.reader, numberParam(query, 'index')),
@@ -22,32 +31,44 @@ const routes: Readonly<Record<string, Route>> = {
   'GET api/find': ({ log }, query) => searchEntries(log.reader, scanParams(query, 100)),
   'GET api/export': ({ log }, query) => exportEntries(log.reader, scanParams(query, 10_000)),
   'GET api/keys': ({ log }, query) => listKeys(log.reader, query.get('prefix') ?? '', query.get('after') ?? ''),
+  'GET api/previous-keys': async ({ log }, query) => ({
+    after: await previousPage(log.reader, query.get('prefix') ?? '', query.get('after') ?? ''),
+  }),
   'GET api/versions': async ({ log }, query) => {
     const key = query.get('key') ?? ''
     return { key, ...(await log.reader.versions(key)), firstIndex: log.reader.firstIndex }
   },
-  'POST api/verify': ({ verification }) => verification.start(),
-  'DELETE api/verify': ({ verification }) => verification.stop(),
   'GET api/seek': async (config, query) =>
     previewSeek(config.log.reader, await consumerToChange(config, query.get('consumer')), targetParam(query)),
   'POST api/seek': (config, query) =>
-    changeConsumer(config, query.get('consumer'), (wal, consumer) => seekConsumer(wal, consumer, targetParam(query))),
+    changeConsumer(config, query.get('consumer'), (wal, consumer) => {
+      const shown = { formerIndex: numberParam(query, 'formerIndex'), nextIndex: numberParam(query, 'nextIndex') }
+      return seekConsumer(wal, consumer, targetParam(query), shown)
+    }),
   'POST api/isolate': (config, query) => changeConsumer(config, query.get('consumer'), isolateFailure),
 }
 
 /** Routes an authorized request. Errors from the log become 409 responses. */
-export async function dispatch(request: HttpRequest, config: StateConfig): Promise<HttpResponse> {
+export async function dispatch(request: HttpRequest, currentSession: () => Promise<Session>): Promise<HttpResponse> {
   const { method, path, query } = request
-  const verb = method === 'HEAD' ? 'GET' : method
-  const route = Object.hasOwn(routes, `${verb} ${path}`) ? routes[`${verb} ${path}`] : undefined
+  const route = findRoute(`${method === 'HEAD' ? 'GET' : method} ${path}`)
   if (route === undefined) return serveAsset(request)
   try {
     // Verification continues in the background.
-    return jsonResponse((await route(config, query)) ?? {}, path === 'api/verify' ? 202 : 200)
+    return jsonResponse((await route(await currentSession(), query)) ?? {}, path === 'api/verify' ? 202 : 200)
   } catch (error) {
     if (error instanceof FilterError) throw new HttpError(400, error.message)
     if (!(error instanceof WalError) && !(error instanceof TypeError)) throw error
     return jsonResponse({ code: (error as { code?: string }).code, error: error.message }, 409)
+  }
+}
+
+function findRoute(name: string): Route<Session> | undefined {
+  if (Object.hasOwn(sessionRoutes, name)) return sessionRoutes[name]
+  if (!Object.hasOwn(routes, name)) return undefined
+  return (session, query) => {
+    if (!isReadable(session)) throw new HttpError(409, session.log.problem)
+    return routes[name]!(session, query)
   }
 }
 

@@ -153,7 +153,6 @@ describe('API', () => {
       isWriter: true,
       ok: true,
       status: 'open',
-      allowChanges: true,
       firstIndex: 1,
       committedIndex: 300,
       consumers: [{ name: 'mailer', checkpointIndex: 250, lagEntries: 50 }],
@@ -226,9 +225,9 @@ describe('API', () => {
     expect((await seek(readOnly, 'consumer=mailer&to=1')).status).toBe(403)
     expect((await seek(inspector, 'consumer=nobody&to=1')).status).toBe(404)
     expect((await seek(inspector, 'consumer=mailer&to=soon')).status).toBe(400)
-    expect((await seek(inspector, 'consumer=mailer&to=101')).status).toBe(200)
+    expect((await seek(inspector, 'consumer=mailer&to=101&formerIndex=251&nextIndex=101')).status).toBe(200)
     expect(wal.consumers()[0]).toMatchObject({ checkpointIndex: 100, lagEntries: 200 })
-    expect((await seek(inspector, 'consumer=mailer&to=end')).status).toBe(200)
+    expect((await seek(inspector, 'consumer=mailer&to=end&formerIndex=101&nextIndex=301')).status).toBe(200)
     expect(wal.consumers()[0]).toMatchObject({ lagEntries: 0 })
     readOnly.close()
   })
@@ -325,7 +324,11 @@ describe('inspectorFor()', () => {
     const follower = await followWal(directory, { encoding: json() })
     const external = inspectorFor(follower, { token: false })
     const state = await (await external.fetch(new Request('http://localhost/api/state'))).json()
-    expect(state).toMatchObject({ isWriter: false, committedIndex: 300, allowChanges: false })
+    expect(state).toMatchObject({
+      isWriter: false,
+      committedIndex: 300,
+      readOnlyReason: expect.stringContaining('"walrus-wal inspect"'),
+    })
     external.close()
     await follower.close()
     const memory = await openMemoryWal({ encoding: structured() })

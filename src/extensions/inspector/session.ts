@@ -1,0 +1,42 @@
+import { systemClock } from '../../util/clock.js'
+import { CompressedSizes } from './compressed-sizes.js'
+import { Epochs } from './epochs.js'
+import type { InspectorOptions } from './options.js'
+import { Sampler } from './sampler.js'
+import type { InspectedLog } from './source.js'
+import type { StateConfig } from './state.js'
+import type { UnreadableConfig, UnreadableLog } from './unreadable.js'
+import { Verification } from './verification.js'
+
+/** What the inspector has learned about one log. None of it applies to a log that replaces it. */
+export type Session = StateConfig | UnreadableConfig
+
+export function isReadable(session: Session): session is StateConfig {
+  return 'reader' in session.log
+}
+
+export function startSession(log: InspectedLog | UnreadableLog, options: InspectorOptions): Session {
+  if (!('reader' in log)) {
+    const verification = new Verification(log.verify, () => 0)
+    // The findings are all that the page can show of such a log.
+    verification.start()
+    return { log, verification }
+  }
+  const { reader } = log
+  return {
+    log,
+    options,
+    sampler: new Sampler(log, systemClock),
+    verification: new Verification(
+      verifyOptions => reader.verify(verifyOptions),
+      () => reader.committedIndex,
+    ),
+    epochs: new Epochs(reader.directory),
+    compressedSizes: new CompressedSizes(),
+  }
+}
+
+export function endSession(session: Session): void {
+  session.verification.stop()
+  if (isReadable(session)) session.sampler.close()
+}

@@ -1,0 +1,115 @@
+import { expect, it } from 'vitest'
+import { openWal, text } from '../../../src/index.js'
+import { click, closedLog, createLog, expectText, inspect, inspectFromOutside, page, startService } from './browser.js'
+
+async function previewSeek(to: string): Promise<void> {
+  await click('Seek mailer')
+  await page.fill('dialog input', to)
+  await click('Continue')
+  await page.getByTestId('effect').waitFor()
+}
+
+async function moveMailer(directory: string, to: number): Promise<void> {
+  const wal = await openWal(directory, { encoding: { ...text(), name: 'json' } })
+  await wal.consumer('mailer').seek(to)
+  await wal.close()
+}
+
+it('refuses a seek whose checkpoint has moved since the summary, and confirms one until it moves again', async () => {
+  const directory = await closedLog()
+  await moveMailer(directory, 130)
+  await inspectFromOutside(directory)
+  await previewSeek('140')
+  await expectText('effect').toBe('10 entries (130 to 139) will be skipped.')
+  await moveMailer(directory, 10)
+  await expectText(page.locator('[data-label=Checkpoint]')).toBe('9')
+  await expectText('writer').toContain('closed')
+  await click('Confirm seek')
+  await expectText(page.getByRole('dialog')).toContain("nothing was changed. The next entry of 'mailer' is now 10")
+  await click('Continue')
+  await expectText('effect').toBe('130 entries (10 to 139) will be skipped.')
+  await click('Confirm seek')
+  await expectText(page.locator('[data-label=Checkpoint]')).toBe('139')
+  await expectText('confirmation').toContain('resumes at entry 140')
+  await moveMailer(directory, 200)
+  await page.getByTestId('confirmation').waitFor({ state: 'detached' })
+})
+
+it('seeks to the end that the summary showed, although the log has grown', async () => {
+  const wal = await createLog()
+  await wal.consumer('mailer').checkpoint(290)
+  await inspect(wal, 'consumers')
+  await previewSeek('end')
+  await wal.appendBatch(['1', '2'])
+  await click('Confirm seek')
+  await expectText('confirmation').toContain('10 entries (291 to 300) were skipped')
+  expect(wal.consumers()[0]!.checkpointIndex).toBe(300)
+})
+
+it('offers to skip the failing entry only while it is the next one', async () => {
+  const { wal, ended } = await startService(await closedLog(), { chunkMaxEntries: 1 })
+  await ended
+  await inspect(wal, 'consumers')
+  await expectText('error-mailer').toContain('Skip entry 137')
+  await previewSeek('130')
+  await click('Confirm seek')
+  await expectText('error-mailer').toContain('It resumes at entry 130')
+  expect(await page.getByRole('button', { name: /^Skip/ }).count()).toBe(0)
+})
+
+it('gives advice that works in an embedded page', async () => {
+  const { wal, ended } = await startService(await closedLog())
+  await ended
+  await inspect(wal, 'consumers', false)
+  await expectText('read-only').toContain('allowChanges: true')
+  await expectText('error-mailer').toContain('run the consumer again')
+  expect(await page.locator('main').innerText()).not.toMatch(/--allow-changes|the service/)
+})
+
+it('gives a consumer with concurrency a next step, while it runs and afterwards', async () => {
+  const directory = await closedLog()
+  const { wal } = await startService(directory, { onError: 'retry', concurrency: 4 })
+  await inspectFromOutside(directory)
+  await expectText('error-mailer').toMatch(/onError return 'skip'.*137/)
+  await wal.close()
+  await expectText('state-mailer').toBe('idle')
+  await expectText('error-mailer').toMatch(/onError return 'skip'.*137/)
+})
+
+it('stops asking to stop the service once it has stopped', async () => {
+  const directory = await closedLog()
+  const { wal, ended } = await startService(directory)
+  await ended
+  await inspectFromOutside(directory)
+  await click('Find the entry')
+  await expectText(page.getByRole('alert')).toContain('Stop the service')
+  await wal.close()
+  await page.getByRole('alert').waitFor({ state: 'detached' })
+})
+
+it('accepts an index with separators, and keeps the focus in the dialog', async () => {
+  const wal = await createLog()
+  await wal.appendBatch(Array(1000).fill('{}'))
+  await wal.consumer('mailer').checkpoint(1232)
+  await inspect(wal, 'consumers')
+  await click('Seek mailer')
+  await page.fill('dialog input', '1,234')
+  for (const key of ['Tab', 'Enter']) await page.keyboard.press(key)
+  await expectText(page.locator('dialog :focus')).toBe('Entry 1,233 will be skipped.')
+  for (const key of ['Tab', 'Enter']) await page.keyboard.press(key)
+  await expectText('confirmation').toContain('resumes at entry 1,234')
+})
+
+it('shows a shortened error with an ellipsis, and beside its buttons on a phone', async () => {
+  const wal = await createLog()
+  const failing = () => Promise.reject(new Error('x'.repeat(600)))
+  await expect(wal.consumer('mailer').run(failing, { chunkMaxEntries: 1 })).rejects.toThrow()
+  await wal.close()
+  await inspectFromOutside(wal.directory)
+  await page.setViewportSize({ width: 360, height: 640 })
+  await expectText(page.locator('.message')).toMatch(/x…$/)
+  for (const element of await page.locator('.message, main button').all()) {
+    const { x, width } = (await element.boundingBox())!
+    expect(x + width).toBeLessThanOrEqual(360)
+  }
+})
