@@ -1,80 +1,105 @@
 import { conversionCount } from '../codec/encodings/conversion.js'
 import { acquireScratch, encodeToScratch, releaseScratch } from '../codec/encodings/encoding.js'
 import { VerbatimLine } from '../codec/encodings/verbatim.js'
-import { asCopy } from '../core/depth.js'
 import type { RotationValue } from '../core/backend/admission.js'
 import type { LogBackend, StoredEntries } from '../core/backend/log.js'
 import { refusedResult, refusePromise } from '../core/callbacks.js'
 import { isDeletion } from '../core/deletions.js'
+import { asCopy } from '../core/depth.js'
 import { isErased } from '../core/erased.js'
 import { WalError } from '../core/errors.js'
 import { isValidKey, MAX_KEY_BYTES, NEWEST_RECORD } from '../core/keys.js'
-import type { Entry, EntryInput, EntryOptions } from '../core/types/entries.js'
+import type { Entry, EntryInput } from '../core/types/entries.js'
 import type { StreamInputOptions } from '../core/types/write-streams.js'
-import { invalidOption, show, toEpochMs } from '../core/validate.js'
+import { invalidOption, show } from '../core/validate.js'
 import { isSameInput, isSameRecord } from './atomic-appender.js'
+import { FetchedEntries } from './fetched-entries.js'
 import { sourceValue } from './producer.js'
 import { recordError } from './record-error.js'
+import { RecordTimes } from './record-times.js'
 import type { RotateBy } from './rotate-by.js'
 import { alwaysFittingBytes, assertBatchFits } from './unstorable.js'
 
-/** One record from a clock that is years ahead would otherwise block the log, from the day on which it is deleted. */
-const MAX_AHEAD_MS = 86_400_000
-/** Entries that a log without blocking reads fetches at once. */
-const FETCHED_ENTRIES = 512
+type WriterLog = LogBackend<unknown, never>
 
 /** The index of a new entry, or why there is none. After 'unloaded', await load() and repeat the call. */
-export type Outcome = number | 'repeat' | 'unloaded' | WalError
+type Outcome = number | 'repeat' | 'unloaded' | WalError
+
+/** What the encoding and the application's functions have returned for a valid record. */
+interface Candidate {
+  readonly key: string
+  readonly payload: Uint8Array
+  readonly entry: EntryInput<unknown> | undefined
+  /** The data as it was written, if a schema has converted it. */
+  readonly converted: { readonly from: unknown } | undefined
+  readonly time: number | undefined
+  readonly rotationValue: RotationValue | undefined
+}
+
+/** Throws if `uniqueBy` cannot keep its promises on this log. */
+export function checkUniqueBy(call: string, log: WriterLog, { timeOf }: StreamInputOptions): void {
+  const { conditions } = log.writer
+  if (conditions.deletesConsumed) throw invalidOption(WITH_DELETE_CONSUMED)
+  if (timeOf === undefined && (log.hasRetention || conditions.firstIndex > 1)) throw invalidOption(NEEDS_TIME)
+  if (call === 'appendTo()' && log.storedEntries === undefined) throw invalidOption(CANNOT_WAIT)
+}
 
 /**
- * The options `uniqueBy` and `timeOf` of a write stream. A record's id is the key of its entry, so nothing else is stored,
- * and the first copy and its id are committed together.
- *
- * An id leaves with its entry. So the producer NEWEST_RECORD follows the highest `timeOf` that was stored, and its state
- * before the log's first entry is the time of the newest deleted record. Only a later record is certainly new.
+ * The option `uniqueBy` of a write stream. A record's id is the key of its entry, so nothing else is stored, and the
+ * first copy and its id are committed together. A lookup also sees the queued entries of all streams, and the append
+ * follows it in the same call stack, with none of the application's code in between.
  */
 export class UniqueBy {
   repeats = 0
   /** The stream may finish only once the first copies of its repeats are durable, whichever stream has accepted them. */
   lastMatched = 0
-  readonly #log: LogBackend<unknown, never>
+  readonly #log: WriterLog
   readonly #uniqueBy: (record: never) => unknown
-  readonly #timeOf: ((record: never) => unknown) | undefined
+  readonly #times: RecordTimes | undefined
   readonly #rotateBy: RotateBy | undefined
+  /** A file log compares in place. JetStream has to fetch its entries. */
   readonly #stored: StoredEntries | undefined
+  readonly #fetched: FetchedEntries | undefined
   readonly #fittingBytes: number
-  #fetched: readonly Entry<Buffer>[] = []
-  #wanted: number | undefined
-  #forgotten = { firstIndex: 1, time: -Infinity }
-  #latestAllowed = 0
-  #isFirst = true
+  /** The record that waits for load(). The application's functions must not get it again. */
+  #waiting: Candidate | undefined
+  #hasCheckedLog = false
 
-  constructor(call: string, log: LogBackend<unknown, never>, options: StreamInputOptions, rotateBy?: RotateBy) {
+  constructor(call: string, log: WriterLog, options: StreamInputOptions, rotateBy: RotateBy | undefined) {
+    checkUniqueBy(call, log, options)
     this.#log = log
     this.#uniqueBy = options.uniqueBy!
-    this.#timeOf = options.timeOf
+    this.#times = options.timeOf && new RecordTimes(options.timeOf, log, index => this.#entryAt(index)?.timestamp)
     this.#rotateBy = rotateBy
     this.#stored = log.storedEntries?.()
+    this.#fetched = this.#stored === undefined ? new FetchedEntries(log) : undefined
     this.#fittingBytes = alwaysFittingBytes(log.sizeLimits)
-
-    const { retention, firstIndex } = log.writer.conditions
-    if (retention === 'consumed') throw invalidOption(WITH_DELETE_CONSUMED)
-    if (this.#timeOf === undefined && (retention !== undefined || firstIndex > 1)) throw needsTime()
-    if (call === 'appendTo()' && this.#stored === undefined)
-      throw invalidOption("appendTo() cannot use 'uniqueBy' on JetStream. Use transform() instead")
   }
 
   /** Returns an error if the record is at fault, and throws if the program or the log is. */
   append(chunk: unknown, entry: EntryInput<unknown> | undefined): Outcome {
     acquireScratch()
     try {
-      return this.#append(chunk, entry)
+      const candidate = this.#waiting ?? this.#prepare(chunk, entry)
+      if (!('payload' in candidate)) return candidate
+
+      const outcome = this.#store(candidate)
+      this.#waiting = outcome === 'unloaded' ? { ...candidate, payload: Buffer.from(candidate.payload) } : undefined
+      return outcome
     } finally {
       releaseScratch()
     }
   }
 
-  #append(chunk: unknown, entry: EntryInput<unknown> | undefined): Outcome {
+  /** Returns undefined if no record is waiting for an entry. */
+  load(): Promise<void> | undefined {
+    return this.#fetched?.load()
+  }
+
+  // ---- The application's code
+
+  #prepare(chunk: unknown, entry: EntryInput<unknown> | undefined): Candidate | WalError {
+    this.#fetched?.release()
     const data = entry === undefined ? chunk : entry.data
     const conversions = data instanceof VerbatimLine ? 0 : conversionCount()
     let payload: Uint8Array
@@ -83,36 +108,21 @@ export class UniqueBy {
     } catch (error) {
       return recordError(error)
     }
+    const isConverted = data instanceof VerbatimLine ? payload !== data.bytes : conversionCount() > conversions
 
     const record = sourceValue(chunk)
     const key = this.#idOf(record, entry)
     if (payload.length > this.#fittingBytes || entry?.headers !== undefined) {
       try {
-        assertBatchFits([{ ...entry, key, data: payload }], this.#timeOf && NEWEST_RECORD, this.#log.sizeLimits)
+        assertBatchFits([{ ...entry, key, data: payload }], this.#times && NEWEST_RECORD, this.#log.sizeLimits)
       } catch (error) {
         return recordError(error)
       }
     }
+
+    const time = this.#times?.timeOf(record)
     const rotationValue = this.#rotateBy?.valueFor(chunk)
-
-    // An export usually repeats its rows in their earlier order, which spares the lookup.
-    const next = this.#stored?.matchNext(key, payload)
-    if (next !== undefined) return this.#repeat(next)
-
-    // No code of the application runs between the lookup and the append.
-    const time = this.#timeOf && this.#checkedTime(record)
-    const latest = this.#log.writer.conditions.latest(key)
-    if (latest.index === 0) return this.#appendNew(key, payload, entry, time, rotationValue)
-    if (this.#stored?.match(latest.index, key, payload)) return this.#repeat(latest.index)
-
-    const isConverted = data instanceof VerbatimLine ? payload !== data.bytes : conversionCount() > conversions
-    return this.#compare(key, latest, Buffer.from(payload), isConverted ? this.#unconverted(data) : undefined)
-  }
-
-  #repeat(index: number): 'repeat' {
-    this.repeats++
-    if (index > this.lastMatched) this.lastMatched = index
-    return 'repeat'
+    return { key, payload, entry, converted: isConverted ? { from: data } : undefined, time, rotationValue }
   }
 
   #idOf(record: unknown, entry: EntryInput<unknown> | undefined): string {
@@ -121,76 +131,63 @@ export class UniqueBy {
     const key = typeof id === 'bigint' || Number.isSafeInteger(id) ? String(id) : id
     if (typeof key !== 'string' || !isValidKey(key)) {
       refusePromise('uniqueBy', id)
-      throw refusedResult(
-        `uniqueBy() must return a string of 1 to ${MAX_KEY_BYTES} bytes or a safe integer, got ${show(id)}. To pass such records to onInvalid, let the log's schema reject them`,
-      )
+      throw noId(id)
     }
     if (entry !== undefined && ((entry.key ?? key) !== key || (entry.expectedVersion ?? entry.deletes) !== undefined))
-      throw invalidOption("With 'uniqueBy', the id is the key, so an entry cannot have another key, 'expectedVersion' or 'deletes'")
+      throw invalidOption(OWN_KEY)
     return key
   }
 
-  #checkedTime(record: unknown): number {
-    const timeOf = this.#timeOf!
-    const given = refusePromise('timeOf', timeOf(record as never))
-    const time = typeof given === 'string' && /^\d{4}-\d\d/.test(given) ? Date.parse(given) : toEpochMs(given as number)
-    if (Number.isFinite(time)) return Math.max(0, Math.floor(time))
-    throw refusedResult(`timeOf() must return a Date, milliseconds or an ISO 8601 string, got ${show(given)}`)
+  // ---- The log
+
+  #store(candidate: Candidate): Outcome {
+    const { key, payload } = candidate
+    const { writer } = this.#log
+    // A log that has failed or closed cannot vouch for a repeat either.
+    writer.assertOpen()
+
+    // An export usually repeats its rows in their earlier order, which spares the lookup.
+    const next = this.#stored?.matchNext(key, payload)
+    if (next !== undefined) return this.#repeat(next)
+
+    const latest = writer.conditions.latest(key)
+    if (latest.index === 0) return this.#appendNew(candidate)
+    if (this.#stored?.match(latest.index, key, payload)) return this.#repeat(latest.index)
+    return this.#compare(candidate, latest)
   }
 
-  // ---- A new id
+  #repeat(index: number): 'repeat' {
+    this.repeats++
+    if (index > this.lastMatched) this.lastMatched = index
+    return 'repeat'
+  }
 
-  #appendNew(
-    key: string,
-    payload: Uint8Array,
-    entry: EntryOptions | undefined,
-    time: number | undefined,
-    rotationValue: RotationValue | undefined,
-  ): Outcome {
+  #appendNew({ key, payload, entry, time, rotationValue }: Candidate): Outcome {
     const { conditions, admission } = this.#log.writer
-    if (this.#isFirst && this.#log.committedIndex >= conditions.firstIndex && this.#log.keyIndex.hasNoKeys)
-      throw invalidOption(WITHOUT_IDS)
-    this.#isFirst = false
+    if (!this.#hasCheckedLog && this.#hasEntriesWithoutIds()) throw invalidOption(WITHOUT_IDS)
+    this.#hasCheckedLog = true
 
-    const newest = conditions.newestRecord
-    if (time === undefined) {
-      if (conditions.firstIndex > 1 || newest !== undefined) throw needsTime()
+    const times = this.#times
+    if (times === undefined) {
+      // An entry without a time would hide from the streams that have one when it is deleted.
+      if (conditions.firstIndex > 1 || conditions.newestRecord !== undefined) throw invalidOption(NEEDS_TIME)
       return admission.acceptFirst(key, payload, entry, undefined, rotationValue)
     }
-
-    if (time > this.#latestAllowed) this.#latestAllowed = Date.now() + MAX_AHEAD_MS
-    if (time > this.#latestAllowed)
-      return new WalError('WAL_INVALID_ENTRY', `The time of record ${show(key)} is more than a day ahead.`, { key })
-    const forgotten = this.#forgottenUpTo()
-    if (forgotten === undefined) return 'unloaded'
-    if (time <= forgotten) return tooOld(key, forgotten)
-
-    // Entries that were stored without a time can be as recent as now.
-    const raised = newest === undefined && this.#log.lastIndex > 0 ? Math.max(time, Date.now()) : time
-    return admission.acceptFirst(key, payload, entry, raised > (newest ?? -1) ? raised : undefined, rotationValue)
+    return times.refusal(key, time!) ?? admission.acceptFirst(key, payload, entry, times.raisedBy(time!), rotationValue)
   }
 
-  /** The time of the newest record that the log has deleted. */
-  #forgottenUpTo(): number | undefined {
-    const log = this.#log
-    const { firstIndex, newestRecord } = log.writer.conditions
-    if (firstIndex === this.#forgotten.firstIndex) return this.#forgotten.time
-
-    let time: number | undefined
-    if (firstIndex > log.committedIndex) time = newestRecord ?? Date.now()
-    else {
-      // JetStream has no earlier states. A record is not stored before it happens, which gives a bound there too.
-      const state = this.#stored && log.keyIndex.producersAt(firstIndex - 1).get(NEWEST_RECORD)
-      time = state === undefined ? this.#entryAt(firstIndex)?.timestamp : Number(state.sequence)
-    }
-    if (time !== undefined) this.#forgotten = { firstIndex, time }
-    return time
+  /** A log that has stored a time has used ids, even if retention has left only other entries. */
+  #hasEntriesWithoutIds(): boolean {
+    const { committedIndex, keyIndex, writer } = this.#log
+    const { firstIndex, newestRecord } = writer.conditions
+    return committedIndex >= firstIndex && newestRecord === undefined && keyIndex.hasNoKeys === true
   }
 
-  // ---- A known id with other bytes
-
-  #compare(key: string, latest: { index: number; version: number }, sent: Buffer, given: Buffer | undefined): Outcome {
+  /** Compares by value, with each entry of the key. It has several if the application has appended to it. */
+  #compare({ key, payload, converted }: Candidate, latest: { index: number; version: number }): Outcome {
     const { encoding, keyIndex, writer, committedIndex } = this.#log
+    const sent = Buffer.from(payload)
+    const given = converted && this.#unconverted(converted.from)
     const range = { firstIndex: writer.conditions.firstIndex, lastIndex: Math.min(latest.index - 1, committedIndex) }
     const indexes = [latest.index]
     if (latest.version > 1) keyIndex.visit(key, range, index => indexes.push(index) > 0)
@@ -209,30 +206,8 @@ export class UniqueBy {
     return Buffer.from(asCopy(() => this.#log.encoding.encode(data as never)))
   }
 
-  // ---- Reading
-
   #entryAt(index: number): Entry<Buffer> | undefined {
-    const entry = this.#stored?.get(index) ?? this.#fetched.findLast(fetched => fetched.index === index)
-    if (entry === undefined) this.#wanted = index
-    return entry
-  }
-
-  /** Returns undefined if no record is waiting for an entry. */
-  load(): Promise<void> | undefined {
-    const index = this.#wanted
-    this.#wanted = undefined
-    return index === undefined ? undefined : this.#fetch(index)
-  }
-
-  /** Never called, because appendTo() is refused where entries must be fetched. */
-  loadNow(): void {}
-
-  async #fetch(index: number): Promise<void> {
-    await this.#log.committed(index)
-    const length = Math.min(FETCHED_ENTRIES, this.#log.committedIndex - index + 1)
-    const indexes = Array.from({ length }, (_, i) => index + i)
-    // The earlier ones stay for a while, because one record can need several versions of its key.
-    this.#fetched = [...this.#fetched.slice(-8 * FETCHED_ENTRIES), ...(await this.#log.getStored(indexes, 1 << 20))]
+    return this.#stored?.get(index) ?? this.#fetched?.get(index)
   }
 }
 
@@ -242,18 +217,22 @@ const WITHOUT_IDS =
 const WITH_DELETE_CONSUMED =
   "'uniqueBy' cannot be used with retention.deleteConsumed: the log could forget an id at once. Use only maxAgeMs or maxBytes"
 
-function needsTime(): WalError {
-  return invalidOption(
-    "This log deletes old entries, and forgets their ids. So 'uniqueBy' also needs 'timeOf', which returns a time that is the same in each copy of a record, as in timeOf: row => row.createdAt",
+const NEEDS_TIME =
+  "This log deletes old entries and forgets their ids, or an earlier stream has prepared for that. So 'uniqueBy' also needs 'timeOf', which returns a time that is the same in each copy of a record, such as its field createdAt"
+
+const CANNOT_WAIT =
+  "appendTo() cannot use 'uniqueBy' on JetStream, because it cannot wait for a stored entry. Use transform() instead"
+
+const OWN_KEY =
+  "With 'uniqueBy', the id is the key, so an entry cannot have another key, 'expectedVersion' or 'deletes'"
+
+function noId(id: unknown): Error {
+  return refusedResult(
+    `uniqueBy() must return a string of 1 to ${MAX_KEY_BYTES} bytes or a safe integer, got ${show(id)}. To skip such records, let the log's schema reject them`,
   )
 }
 
-function tooOld(key: string, time: number): WalError {
-  const message = `Record ${show(key)} may be a repeat: the log has deleted records up to ${new Date(time).toISOString()}, and this one is no newer. It was not stored. To continue after such records, pass onInvalid. To accept them, keep entries for longer.`
-  return new WalError('WAL_TRUNCATED', message, { key, lost: 'before' })
-}
-
 function otherData(key: string, index: number): WalError {
-  const message = `Entry ${index} has the id ${show(key)} with other data, or has deleted it. This record was not stored. To store corrections, make the record's revision a part of its id, in a new log. To continue after such records, pass onInvalid.`
+  const message = `Entry ${index} has the id ${show(key)} with other data, or has deleted it. This record was not stored. To store corrections, make the record's revision a part of its id, in a new log.`
   return new WalError('WAL_MISMATCH', message, { key, index })
 }

@@ -17,6 +17,8 @@ export interface LogControl {
   readonly removal: Promise<void> | undefined
   /** Set while calls that were made earlier have not reached the writer. See expectAppends(). */
   readonly expectedAppends: Promise<unknown> | undefined
+  /** Throws what an append would, unless the log is open and not paused. */
+  assertOpen(): void
   /** Announces calls that will append once `ready`, which must not reject, resolves. Until then, the log needs a drain. */
   expectAppends(ready: Promise<void>): void
   /** The promise of a write call for entries that were accepted in this same call stack. See `QueuedCommit.wait`. */
@@ -46,6 +48,8 @@ export interface AdmissionControl {
     newestRecord: number | undefined,
     rotationValue: RotationValue | undefined,
   ): number
+  /** Queues a value of the producer NEWEST_RECORD without an entry. */
+  setNewestRecord(time: number): void
   /** The first step of acceptBatch(). It stops at the first entry that exceeds a size limit. */
   encodeBatch(entries: readonly EntryInput<unknown>[]): Uint8Array[]
   deleteProducer(id: string): Promise<void>
@@ -55,11 +59,13 @@ export interface AdmissionControl {
 
 /** The keys and producers after all accepted writes. */
 export interface AcceptedState {
-  /** What retention deletes, if the log has any. */
-  readonly retention: 'consumed' | 'oldest' | undefined
+  /** Whether the log has `retention.deleteConsumed`. */
+  readonly deletesConsumed: boolean
   readonly firstIndex: number
   /** The sequence of the producer NEWEST_RECORD. */
   readonly newestRecord: number | undefined
+  /** That sequence before the first entry. Undefined if the log has no such state. */
+  readonly newestDeletedRecord: number | undefined
   version(key: string): number
   /** The key's newest entry. Both numbers are 0 if it has none. */
   latest(key: string): { readonly index: number; readonly version: number }

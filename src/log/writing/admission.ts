@@ -22,6 +22,7 @@ import {
   COMMAND,
   diffProducers,
   NEWEST_RECORD,
+  newestRecordState,
   type ProducerChange,
   type ProducerState,
   type ProducerStates,
@@ -160,10 +161,7 @@ export class Admission<In, Commit extends QueuedCommit> {
   ): number {
     this.#writer.assertAccepting()
     const index = this.#watermarks.lastIndex + 1
-    const producer =
-      newestRecord === undefined
-        ? undefined
-        : { id: NEWEST_RECORD, sequence: BigInt(newestRecord), checksum: undefined }
+    const producer = newestRecord === undefined ? undefined : newestRecordState(newestRecord)
     if (producer !== undefined) this.#conditions.assertRoomFor(producer.id)
     if (rotationValue !== undefined) this.#writer.rotateIfChanged(rotationValue)
     const keys = [{ index, key, version: 1, firstVersion: undefined }]
@@ -301,6 +299,12 @@ export class Admission<In, Commit extends QueuedCommit> {
   }
 
   // ---- Producers
+
+  setNewestRecord(time: number): void {
+    this.#writer.assertAccepting()
+    this.#conditions.assertRoomFor(NEWEST_RECORD)
+    this.#changeProducer(newestRecordState(time))
+  }
 
   async deleteProducer(id: string): Promise<void> {
     this.#writer.assertAccepting()

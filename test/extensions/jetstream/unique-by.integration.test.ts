@@ -1,0 +1,45 @@
+import { pipeline } from 'node:stream/promises'
+import { expect, it, onTestFinished } from 'vitest'
+import { copyWal } from '../../../src/extensions/admin/index.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import type { Wal } from '../../../src/index.js'
+import { appendTo } from '../../../src/rxjs.js'
+import { openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
+import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { openLog } from '../../helpers/open-log.js'
+import { rejection, walError } from '../../helpers/waiting.js'
+
+const nats = oneServer()
+const options = { uniqueBy: (text: string) => text, timeOf: (text: string) => Number(text) }
+const store = (wal: Wal<string>, ...texts: string[]) => pipeline(texts, wal.writable(options))
+
+it('stores each record once across a takeover', async () => {
+  const name = uniqueName()
+  const replaced = await openWriter(nats.nc, name)
+  await store(replaced, '1', '2')
+  const successor = await openWriter(nats.nc, name, { takeOver: true })
+  await store(successor, '2', '3')
+
+  await rejection(store(replaced, '3', '4'))
+  await store(successor, '4', '1')
+  expect(await storedData(nats.nc, name)).toEqual(['1', '2', '3', '4'])
+})
+
+it('keeps the time of the deleted records in a copy to a file log', async () => {
+  const wal = await openWriter(nats.nc, uniqueName())
+  await store(wal, '10', '30')
+  await wal.truncateBefore(2)
+  const copy = await openLog(new SimulatedFileSystem())
+  onTestFinished(() => copy.close())
+  await copyWal(wal, copy)
+
+  await walError(store(copy, '10'), 'WAL_TRUNCATED')
+  await store(copy, '11', '30')
+  expect(copy.lastIndex).toBe(3)
+})
+
+it('refuses appendTo(), and a stream without timeOf on a log with retention, at the call', async () => {
+  const wal = await openWriter(nats.nc, uniqueName(), { retention: { maxAgeMs: 60_000 } })
+  expect(() => appendTo(wal, options)).toThrow('Use transform() instead')
+  expect(() => wal.writable({ uniqueBy: options.uniqueBy })).toThrow("also needs 'timeOf'")
+})
