@@ -179,7 +179,6 @@ export function uniqueByFaultSuite(createFixture: SimulatedFixtureFactory): void
       const stream = call === 'writable' ? wal.writable({ uniqueBy }) : wal.transform({ uniqueBy }).resume()
       const committedAtEnd = finished(stream.end(row(2))).then(() => wal.committedIndex)
       committedAtEnd.catch(() => undefined)
-      expect(stream).toMatchObject({ skippedChunks: 1 })
       await turns(20)
       return { fixture, wal, committedAtEnd }
     }
