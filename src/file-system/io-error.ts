@@ -1,5 +1,5 @@
 import { isError, reasonOf, WalError } from '../core/errors.js'
-import { isMissing, isNoSpace, isOutOfDescriptors } from './errno.js'
+import { isMissing, isNoSpace } from './errno.js'
 import { platformRules } from './platform.js'
 import { isHeldOpen } from './rename.js'
 
@@ -23,16 +23,6 @@ export function ioError(action: string, path: string, error: unknown, effect = '
   if (code === 'ERR_ACCESS_DENIED') return permissionModelError(action, path, error)
   const advice = adviceFor(error)
   return new WalError('WAL_IO', `${error.message} while ${action} ${path}; ${effect}. ${advice}`, { cause: error })
-}
-
-/** Whether a call has failed with WAL_IO only for lack of a file descriptor, as during a burst of connections. */
-export function lacksDescriptor(error: unknown): boolean {
-  return (error as WalError | undefined)?.code === 'WAL_IO' && isOutOfDescriptors((error as WalError).cause)
-}
-
-/** Whether a call has lacked space or a file descriptor. Both pass by themselves, so what retries one retries the other. */
-export function isShortage(error: unknown): boolean {
-  return (error as WalError | undefined)?.code === 'WAL_NO_SPACE' || lacksDescriptor(error)
 }
 
 function adviceFor(error: NodeJS.ErrnoException): string {

@@ -1,6 +1,6 @@
 import { logClosed, WalError } from '../../core/errors.js'
 import type { Position } from '../../core/position.js'
-import { lacksDescriptor } from '../../file-system/io-error.js'
+import { lacksDescriptor } from '../../core/shortage.js'
 import type { Checkpoint } from './checkpoint.js'
 import { DurableLimit, type DurableLimitConfig } from './durable-limit.js'
 import type { StoredRecord } from './stored-record.js'
