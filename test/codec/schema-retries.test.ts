@@ -1,0 +1,59 @@
+import { randomUUID } from 'node:crypto'
+import { pipeline } from 'node:stream/promises'
+import { afterEach, describe, expect, it, vi } from 'vitest'
+import { z } from 'zod'
+import { openMemoryWal } from '../../src/extensions/testing/index.js'
+import { json, type Wal } from '../../src/index.js'
+
+const id = z.string().default(randomUUID)
+const now = z.number().default(() => Date.now())
+const seconds = z.number().default(() => Math.floor(Date.now() / 1000))
+const sortedByN = <T extends { n: number }>(all: T[]) => all.toSorted((a, b) => a.n - b.n)
+const renamed = <T extends { a?: unknown }>({ a, ...rest }: T) => ({ ...rest, b: a })
+
+/** A schema, a body, and another body. */
+const ROWS: [string, z.ZodType, object, object][] = [
+  ['lower-cased keys', z.record(z.string().toLowerCase(), z.number()), { Tea: 1 }, { Tea: 2 }],
+  ['a further lower-cased key', z.record(z.string().toLowerCase(), z.number()), { Tea: 1 }, { Tea: 1, Jam: 1 }],
+  ['a missing key', z.record(z.string().toLowerCase(), z.number()), { Tea: 1, Jam: 1 }, { Tea: 1 }],
+  ['a rename beside an id', z.object({ id, a: z.number() }).transform(renamed), { a: 1 }, { a: 2 }],
+  ['a rename beside the time', z.object({ now, a: z.number() }).transform(renamed), { a: 1 }, { a: 2 }],
+  ['a renamed time', z.object({ a: z.iso.date() }).transform(renamed), { a: '2030-01-01' }, { a: '2030-01-02' }],
+  ['a constant default', z.object({ n: z.number().default(1) }), { n: 5 }, {}],
+  ['a given time', z.object({ now, id }), { now: 2e12 }, { now: 3e12 }],
+  ['the time in seconds', z.object({ seconds, n: z.number() }), { n: 1, unlisted: 1 }, { n: 2 }],
+  [
+    'a sorted list',
+    z.array(z.object({ n: z.number(), id })).transform(sortedByN),
+    [{ n: 2, id: 'a' }, { n: 1 }],
+    [{ n: 2, id: 'b' }, { n: 1 }],
+  ],
+]
+
+afterEach(() => void vi.restoreAllMocks())
+
+type Send = (wal: Wal<unknown>, body: object) => Promise<void>
+const SENDERS: [string, Send][] = [
+  ['an object', (wal, body) => pipeline([body], wal.atomicWritable({ idempotencyKey: 'a' }))],
+  [
+    'a line',
+    (wal, body) => pipeline([JSON.stringify(body)], wal.atomicWritable({ idempotencyKey: 'a', input: 'lines' })),
+  ],
+  ['uniqueBy', (wal, body) => pipeline([body], wal.writable({ uniqueBy: () => 'a' }))],
+]
+
+describe.each(SENDERS)('a reused key with %s', (_, send) => {
+  describe.each([false, true])('with an upcast: %s', hasUpcast => {
+    it.each(ROWS)('is a duplicate only for the same body, with %s', async (_, schema, body, other) => {
+      const upcast = hasUpcast ? (stored: unknown) => schema.parse(stored) : undefined
+      await using wal = await openMemoryWal({ encoding: json<unknown>({ schema, upcast }) })
+      await send(wal, body)
+
+      const realNow = Date.now
+      vi.spyOn(Date, 'now').mockImplementation(() => realNow() + 5000)
+      await send(wal, body)
+      await expect(send(wal, other)).rejects.toThrow(/key|other data/)
+      expect(wal.lastIndex).toBe(1)
+    })
+  })
+})
