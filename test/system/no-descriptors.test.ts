@@ -70,7 +70,7 @@ describe.each(['EMFILE', 'ENFILE'] as const)('during %s', error => {
     takeDescriptors(fs)
     const failures = [new WalError('WAL_IO', error, { cause: await fs.list('/').catch(cause => cause) })]
     const letters: string[] = []
-    function deadLetter({ data }: { data: unknown }) {
+    async function deadLetter({ data }: { data: unknown }) {
       if (failures.length > 0) throw failures.pop()
       letters.push(String(data))
     }
@@ -81,6 +81,29 @@ describe.each(['EMFILE', 'ENFILE'] as const)('during %s', error => {
     await Promise.race([running, wal.waitForProcessed('mailer', 1)])
     expect(letters).toEqual(['a'])
     await consumer.stop()
+  })
+
+  test.each([
+    ['a descriptor is free', 2],
+    ['close()', 'WAL_FAILED'],
+  ])('the first append to a restored backup, which needs a new segment, waits until %s', async (end, expected) => {
+    const fs = new SimulatedFileSystem()
+    const original = track(await openLog(fs))
+    await original.append('a')
+    await original.backup('/restored')
+
+    const clock = new ManualClock()
+    const wal = await openLog(fs, { clock, directory: '/restored', logger: fakeLogger().logger })
+    takeDescriptors(fs)
+    const outcome = wal.append('b').catch(({ code }) => code)
+    await turns(20)
+    expect(wal.status).toBe('open')
+
+    if (end !== 'close()') fs.clearFaults()
+    const closing = Promise.allSettled([wal.close()])
+    clock.advance(100)
+    expect(await outcome).toBe(expected)
+    await closing
   })
 
   test("a writer's tail waits until it can open a segment", async () => {
