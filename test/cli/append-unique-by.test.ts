@@ -1,0 +1,35 @@
+import { expect, it } from 'vitest'
+import { json, openWal } from '../../src/index.js'
+import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
+
+useWorkingDirectory()
+
+const APPEND = 'append log --encoding json --unique-by id'
+const file = (...ids: number[]) => ids.map(id => `{"id":${id},"at":"2020-01-0${id}"}\r\n`).join('')
+
+it('stores overlapping files once, and counts the repeats', async () => {
+  await walrus(APPEND, file(2, 3))
+  const outcome = await walrus(APPEND, `\ufeff${file(1, 2, 3).trimEnd()}`)
+  expect(outcome).toMatchObject({ status: 0, err: expect.stringMatching(/1 entry stored.*2 skipped/s) })
+})
+
+it.each([
+  ['other data', '{"id":1}', /Line 2: Entry 1 has the id .1. with other data/],
+  ['no id', '{"ID":2}', /line 2.*has no field "id"/],
+])('stops at a line with %s', async (_, line, message) => {
+  const outcome = await walrus(APPEND, `${file(1)}${line}\n${file(3)}`)
+  expect(outcome).toMatchObject({ status: 1, err: expect.stringMatching(message) })
+  await using wal = await openWal('log', { encoding: json() })
+  expect(wal.lastIndex).toBe(1)
+})
+
+it('needs --time-of once the log has deleted entries, and stops at a line that is too old', async () => {
+  await walrus(`${APPEND} --time-of at`, file(1, 2))
+  const wal = await openWal('log', { encoding: json() })
+  await wal.truncateBefore(2)
+  await wal.close()
+
+  expect(await walrus(APPEND, file(3))).toMatchObject({ status: 1, err: expect.stringContaining("needs 'timeOf'") })
+  const outcome = await walrus(`${APPEND} --time-of at`, file(2, 3, 1))
+  expect(outcome).toMatchObject({ status: 1, err: expect.stringMatching(/1 entry stored.*line 3.*may be a repeat/s) })
+})
