@@ -26,7 +26,7 @@ const TEST_SETTINGS: Edit[] = [
   ['RECONNECT_DELAY_MS = 500', 'RECONNECT_DELAY_MS = 20'],
   ['MAX_CONCURRENT_APPENDS = 256', 'MAX_CONCURRENT_APPENDS = 16'],
   ['delivery.acknowledge();', "{ delivery.acknowledge(); console.log('handled', String(delivery.payload)) }"],
-  ['await wal.drained();', "{ console.log('waiting'); await wal.drained() }"],
+  ['await pipeline([record]', "if (wal.status === 'paused') console.log('waiting'); await pipeline([record]"],
 ]
 
 /** Another writer fills the log behind a second hold, with readings that the view ignores. A line on stdin frees it. */
@@ -35,9 +35,11 @@ const FULL_LOG: Edit[] = [
   [
     'server.listen(',
     `const blocker = wal.consumer('blocker')
-     const filler = { sensor: 'filler', bootId: 'x'.repeat(4000), counter: 0, time: '2000-01-01T00:00:00Z', celsius: 0 }
+     const filler = { sensor: 'filler', bootId: 'x'.repeat(4000), counter: 0, time: '1970-01-01T00:00:00Z', celsius: 0 }
      const paused = once(wal, 'pause')
-     while (wal.status !== 'paused') await Promise.race([wal.append(filler), paused])
+     const fill = () => pipeline([filler], wal.writable({ uniqueBy: () => crypto.randomUUID(), timeOf: () => fillerTime++ }))
+     let fillerTime = wal.lastIndex
+     while (wal.status !== 'paused') await Promise.race([fill(), paused])
      process.stdin.unref().once('data', () => blocker.close())
      server.listen(`,
   ],
@@ -180,24 +182,13 @@ it('counts each reading once through 15 kills, cut connections, stops and restar
   expect(follower.firstIndex).toBeGreaterThan(1)
 }, 600_000)
 
-it.for<[string, Edit]>([
-  [
-    'a producer instead of a key',
-    [
-      '{ key, expectedVersion: 0 })',
-      `{ producer: { id: record.sensor + record.bootId, sequence: record.counter } })
-        .catch(error => error.code === 'WAL_DUPLICATE' || Promise.reject(error))`,
-    ],
-  ],
-  ['a key without the boot id', ['[sensor, bootId, counter]', '[sensor, counter]']],
-])('loses readings with %s', async ([, edit]) => {
-  const { publish, startSubscribed } = await setUp()
-  const recorder = await startSubscribed(edit)
-  await publish(disorder(range(1, 200)).map(messageOf))
+it('rejects the readings whose ids collide, and keeps them', async () => {
+  const { rejected, publish, startSubscribed } = await setUp()
+  const recorder = await startSubscribed(['[sensor, bootId, counter]', '[sensor, counter]'])
+  await publish(range(1, 160).map(messageOf))
 
-  const counted = (await recorder.finalRows()).reduce((sum, { count }) => sum + count, 0)
-  expect(counted).toBeGreaterThan(100)
-  expect(counted).toBeLessThan(200)
+  expect(await recorder.finalRows()).toEqual(expectedRows(range(1, 150)))
+  expect((await payloadsIn(rejected)).map(String)).toEqual([...range(151, 160).map(messageOf), 'marker'])
 })
 
 it('acknowledges nothing while the log is full, can stop then, and continues once there is space', async () => {
@@ -216,7 +207,7 @@ it('acknowledges nothing while the log is full, can stop then, and continues onc
 
 it('exits without acknowledging a message whose append has failed', async () => {
   const { publish, start, startSubscribed } = await setUp()
-  const failAppends = "wal.append = () => Promise.reject(new WalError('WAL_FAILED', 'The disk broke.')); server.listen("
+  const failAppends = "wal.writable = () => { throw new WalError('WAL_FAILED', 'The disk broke.') }; server.listen("
   const failing = await startSubscribed(['server.listen(', failAppends])
   await publish([messageOf(1)])
   await until(() => failing.child.exitCode !== null || failing.count('handled') > 0)
@@ -293,7 +284,7 @@ it('reports invalid messages, and keeps their bytes', async () => {
   expect(kept).toEqual(expect.arrayContaining(invalid.map(message => Buffer.from(message))))
 })
 
-it('rejects a message for which keyOf() or dayOf() throws, and keeps recording', async () => {
+it('rejects a message for which idOf() or timeOf() throws, and keeps recording', async () => {
   const { publish, startSubscribed } = await setUp()
   const recorder = await startSubscribed(
     ['z.iso.datetime()', 'z.iso.datetime().nullable()'],
@@ -343,9 +334,9 @@ it('rotates once for a new day, although late readings follow', async () => {
   expect(recorder.stdout.match(/sealed at \d+/g)).toEqual(['sealed at 2', 'sealed at 6'])
 })
 
-it('does not count a retained reading again after the log has deleted it', async () => {
+it('does not count a retained or repeated reading again after the log has deleted it', async () => {
   const { log, cut, publish, startSubscribed } = await setUp()
-  const recorder = await startSubscribed()
+  const recorder = await startSubscribed(['z.object(', 'z.looseObject('])
   await publish([messageOf(1)], { retain: true })
   await publish(range(2, 60).map(n => JSON.stringify({ ...reading(n), padding: 'x'.repeat(8000) })))
   await recorder.printed('handled', 60)
@@ -354,6 +345,7 @@ it('does not count a retained reading again after the log has deleted it', async
 
   cut()
   await recorder.printed('subscribed', 2)
+  await publish([messageOf(2)])
   expect(await recorder.finalRows()).toEqual(expectedRows(range(1, 60)))
 })
 
@@ -375,7 +367,7 @@ it('warns and subscribes again if the broker has lost the session, and stops dur
 
 it('refuses to start without its log once it has createIfMissing: false', async () => {
   const { log, publish, start, startSubscribed } = await setUp()
-  const forProduction: Edit = ['rotation:', 'createIfMissing: false, rotation:']
+  const forProduction: Edit = ['encoding:', 'createIfMissing: false, encoding:']
   await (await startSubscribed()).stop()
   await publish([messageOf(1)])
   const recorder = await start(forProduction)
