@@ -11,7 +11,9 @@ import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
 import { recipeCode } from '../helpers/samples/programs.js'
 
 const ingestion = readFileSync(fromRoot('docs/guides/exactly-once-ingestion.md'), 'utf8').split(/^## /m)
-const [, importer] = /```ts\n(.*?)\/\/ Usage/s.exec(ingestion.find(section => section.startsWith('From a file'))!)!
+const [, importer] = /```ts\n(.*?)\/\/ Usage/s.exec(
+  ingestion.find(section => section.startsWith('From files or a queue'))!,
+)!
 
 // The Outbox recipe refers to the first sample of the webhooks guide.
 const [, webhookSender] = /```ts\n(.*?)```/s.exec(readFileSync(fromRoot('docs/guides/webhooks.md'), 'utf8'))!
@@ -21,7 +23,7 @@ const sources = {
   Outbox: webhookSender!.replace('const allowIP', "process.env.ALLOW_IPS = '127.0.0.1'\n$&"),
   Inbox: recipeCode('inbox'),
   'Graceful shutdown': recipeCode('graceful-shutdown'),
-  'From a file': importer!,
+  'From files or a queue': importer!,
 }
 
 const drivers: Record<keyof typeof sources, string> = {
@@ -64,12 +66,11 @@ const drivers: Record<keyof typeof sources, string> = {
     await (fault === 'deadline' ? running : consumer.waitForCaughtUp())
     await (stopping ?? shutDown(60_000))
     console.log(new Set(recorded()).size)`,
-  'From a file': `
-    // Long lines spread the import over many commits.
-    const row = (_, id) => JSON.stringify({ id, customer: 'c' + (id % 3), padding: 'x'.repeat(1 << 20) })
-    fs.writeFileSync('rows', Array.from({ length: count }, row).join('\\n') + '\\n')
+  'From files or a queue': `
+    // Long records spread the import over many commits.
+    const rows = Array.from({ length: count }, (_, id) => ({ id, padding: 'x'.repeat(1 << 20) }))
     wal.on('commit', ({ firstIndex, lastIndex }) => { for (let i = firstIndex; i <= lastIndex; i++) killPoint() })
-    await retry(() => importFile('rows', 'rows'))
+    await retry(() => receive(rows))
     await printIfSequential(wal, data => data.id)`,
 }
 

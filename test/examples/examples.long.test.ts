@@ -27,7 +27,6 @@ const STANDALONE: Record<string, RegExp> = {
   '6-recorder': /^2010-01-01: 2 readings, mean 4.500 °C\n2010-01-02: 2 readings, .*\n(entry [234]: .*\n){3}$/,
   'projections/sqlite-view': /^apples 10\nbread 2$/m,
   'exactly-once-ingestion/import-flights': /^skipped 20000 and appended 0\n$/,
-  'exactly-once-ingestion/payment-inbox': /^(pay-\d duplicate\n){3}$/,
   'durable-in-memory-state/search-index': /^note-1,note-2\n$/,
   'event-sourced-service/accounts': /^2 of 3 .*\n{ balance: 0, version: 6 }\n$/,
   'integrations/emmett': /^Confirmed now: nobody\nAt the table: \w+, \w+, \w+\n$/,

@@ -7,7 +7,6 @@ import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { json, openWal } from 'walrus-wal'
 import * as Y from 'yjs'
 import type * as Accounts from '../../examples/event-sourced-service/accounts.js'
-import type * as Inbox from '../../examples/exactly-once-ingestion/payment-inbox.js'
 import type * as Otlp from '../../examples/integrations/otlp.js'
 import { openDocuments } from '../../examples/integrations/yjs-store.js'
 import type * as SqliteView from '../../examples/projections/sqlite-view.js'
@@ -55,27 +54,6 @@ it('accounts keeps acknowledged transfers whole, and never overdraws', async () 
   const { balance, version } = await loadAccount(wal, 'bob')
   expect(balance).toBe(0)
   await wal.append({ reference: 'reopened', cents: 0 }, { key: 'bob', expectedVersion: version })
-})
-
-it('payment-inbox stores each payment once if all are resent twice, concurrently', async () => {
-  const name = 'exactly-once-ingestion/payment-inbox'
-  const { openInbox, receive } = await importExample<typeof Inbox>(compiled, name)
-  const directory = workingDirectory()
-  const workload = `
-    const inbox = await openInbox(process.argv[2])
-    for (let n = 1; n <= 100; n++) report(await receive(inbox, { id: 'payment-' + n, cents: 100 }))`
-  await runUntilKilled(writeWorkload(compiled, name, workload), [directory], 30)
-
-  const inbox = await openInbox(directory)
-  onTestFinished(() => inbox.close())
-  expect(inbox.lastIndex).toBe(30)
-
-  const ids = range(1, 100).map(n => `payment-${n}`)
-  const results = await Promise.all([...ids.toReversed(), ...ids].map(id => receive(inbox, { id, cents: 100 })))
-  expect(results.filter(result => result === 'stored')).toHaveLength(70)
-  await expect(receive(inbox, { id: 'half', cents: 0.5 })).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY' })
-  const stored = await inbox.replay().toArray()
-  expect(stored.map(({ key }) => key).sort()).toEqual(ids.toSorted())
 })
 
 it("webhook-outbox delivers each customer's orders in order to an unreliable webhook", async () => {

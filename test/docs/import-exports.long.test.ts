@@ -1,0 +1,48 @@
+// Runs the ingestion guide's import of CSV exports, with a minimal parser in place of csv-parse.
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { expect, it } from 'vitest'
+import { range } from '../helpers/log-fixture.js'
+import { startProgram } from '../helpers/program.js'
+import { fromRoot } from '../helpers/project.js'
+import { replaceOnce } from '../helpers/replace.js'
+import { writeProgram } from '../helpers/samples/programs.js'
+
+const [DAYS, ROWS_PER_DAY] = [16, 300]
+
+const PARSER = `
+  const parse = () => async function* (file) {
+    const [, ...lines] = (await file.toArray()).join('').split('\\n')
+    for (const [id, time, cents] of lines.map(line => line.split(','))) yield { id, time, cents }
+  }`
+const KILL = `
+  wal.on('commit', ({ lastIndex }) => lastIndex >= Number(process.argv[3]) && process.kill(process.pid, 'SIGKILL'))
+  const total =`
+
+/** Repeats the previous day, and has its newest row first. */
+function exportOf(day: number): string {
+  const numbers = range(Math.max(0, day - 2) * ROWS_PER_DAY + 1, day * ROWS_PER_DAY).toReversed()
+  return ['id,time,cents', ...numbers.map(n => `sale-${n},${new Date(n * 60_000).toISOString()},${n}`)].join('\n')
+}
+
+it('keeps an exact total of overlapping exports in a bounded log, through kills and a rerun', async () => {
+  const [, sample] = /```js\n(.*?)```/s.exec(readFileSync(fromRoot('docs/guides/exactly-once-ingestion.md'), 'utf8'))!
+  const bounded = replaceOnce(replaceOnce(sample!, '64 * 2 ** 20', '2 ** 19'), 'const total =', KILL)
+  const cwd = writeProgram(replaceOnce(bounded, "import { parse } from 'csv-parse'", PARSER))
+  mkdirSync(join(cwd, 'exports'))
+  for (const day of range(1, DAYS)) writeFileSync(join(cwd, `exports/${100 + day}.csv`), exportOf(day))
+
+  for (const killAt of ['700', '3500']) {
+    const killed = startProgram(cwd, 'main.mjs', 'exports', killAt)
+    await killed.ended
+    expect(killed.stdout, killed.stderr).not.toContain('116.csv')
+  }
+
+  const count = DAYS * ROWS_PER_DAY
+  for (const isRerun of [false, true]) {
+    const program = startProgram(cwd, 'main.mjs', 'exports')
+    expect(await program.ended, program.stderr).toBe(0)
+    expect(program.stdout).toContain(isRerun ? '101.csv: 0 new, 0 repeated, 300 too old' : '116.csv: 300 new')
+    expect(Number(program.stdout.trim().split('\n').at(-1))).toBe((count * (count + 1)) / 2)
+  }
+})
