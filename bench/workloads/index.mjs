@@ -24,6 +24,7 @@ import { stalls } from './stalls.mjs'
 import { state } from './state.mjs'
 import { sustained } from './sustained.mjs'
 import { trickle } from './trickle.mjs'
+import { unique } from './unique.mjs'
 import { views } from './views.mjs'
 
 /**
@@ -61,6 +62,7 @@ export const workloads = Object.entries({
   examples,
   reasons,
   producers,
+  unique,
   followers,
   peers,
   lines,
