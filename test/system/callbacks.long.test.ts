@@ -210,6 +210,14 @@ const SYNCHRONOUS: Record<string, Routes> = {
       return pipeline([1], wal.writable({ rotateBy: rejecting, producer, onInvalid: forbidden }))
     },
   },
+  uniqueBy: {
+    'writable() with onInvalid': async () =>
+      pipeline([1], (await emptyLog()).writable({ uniqueBy: rejecting, onInvalid: forbidden })),
+  },
+  timeOf: {
+    'writable() with onInvalid': async () =>
+      pipeline([1], (await emptyLog()).writable({ uniqueBy: () => 1, timeOf: rejecting, onInvalid: forbidden })),
+  },
   initial: {
     'aggregates()': async () => aggregates(await filledLog(), { ...counter, initial: rejecting }).load('k'),
     'scanLog()': () => scanWith({ initial: rejecting }),

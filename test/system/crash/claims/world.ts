@@ -29,8 +29,12 @@ export class World {
   readonly options: WalOptions
   readonly truncatesTail: boolean
   readonly truncatesHead: boolean
+  /** Repeatable uploads have `uniqueBy` instead of a producer. */
+  readonly importsById: boolean
   /** The uploads with a producer, which any process may repeat. */
   readonly uploads: Upload[] = []
+  /** The inputs of streams with `uniqueBy`, which any process may repeat. */
+  readonly exports: Value[][] = []
   /** The inputs of atomicWritable(), which any process may repeat. */
   readonly requests: Value[][] = []
   /** The key that each value was written with, by id, if it is one of `KEYS`. */
@@ -58,6 +62,7 @@ export class World {
     }
     this.truncatesTail = random.chance(0.25)
     this.truncatesHead = retention === undefined && random.chance(0.3)
+    this.importsById = seed % 3 === 0 && retention === undefined && !this.truncatesHead
     this.#maxLength = retention ? random.pick(1500, 4000, 9000) : random.pick(10, 300, 3000)
     this.#firstKeyedId = random.pick(0, 150, Infinity)
   }

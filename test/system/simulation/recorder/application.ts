@@ -1,6 +1,7 @@
-// Imports growing sources with `rotateBy` and a producer, through aborts, crashes, failed fsyncs and full disks. The rules:
+// Imports growing sources with `rotateBy` and a producer or `uniqueBy`, through aborts, crashes, failed fsyncs and full disks. The rules:
 //
 // - Each valid record is stored once and in order, and none is lost once an import has finished.
+// - `uniqueBy` refuses a record as too old only if retention may have deleted it.
 // - In each import, `rotateBy` gets each valid record once and in order.
 // - No segment has two days, unless the log has warned that it could not create one.
 // - Each segment starts for a reason: another day, a restart, or a lack of space.
@@ -132,7 +133,7 @@ class Operator {
       else this.#run.alarm(`error:import:${withoutValues(error.message)}`, error.stack)
     }
     const done = source
-      .importInto(process.wal, controller.signal)
+      .importInto(process.wal, controller.signal, () => this.#audit.countOf(id))
       .catch(onError)
       .then(() => void process.imports.delete(source))
     process.imports.set(source, { done, controller })

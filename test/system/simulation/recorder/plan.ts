@@ -23,6 +23,8 @@ export interface SourcePlan {
   hasInvalid?: true | undefined
   /** Some records belong to an earlier day. */
   hasLate?: true | undefined
+  /** Has `uniqueBy` instead of a producer, and two streams import it at once. Only for a plan's single source. */
+  hasIds?: true | undefined
   recordsPerDay: number
   /** The size of the chunks that the lines arrive in. */
   chunkBytes?: number | undefined
@@ -72,7 +74,7 @@ export function generate(random: Random): Plan {
   const step = (name: keyof Actions) =>
     ({ do: name, pauseMs: random.maybe(0.7, 1, 10, 50, 300), ...actions[name]?.() }) as Step
 
-  return {
+  const plan = {
     format: random.maybe(0.2, 'ndjson'),
     sync: random.maybe(0.2, 'never'),
     highWaterMark: random.maybe(0.6, 500, 16_384),
@@ -80,5 +82,8 @@ export function generate(random: Random): Plan {
     diskLatencyMs: random.maybe(0.9, 1, 5),
     sources,
     steps: Array.from({ length: 20 }, () => step(random.pick(...names))),
-  }
+  } satisfies Plan
+  // The times of a second source would make the log refuse records that it has never stored.
+  const hasIds = sources.length === 1 && random.chance(0.6)
+  return hasIds ? { ...plan, sources: [{ ...sources[0]!, hasIds }] } : plan
 }

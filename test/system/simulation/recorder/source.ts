@@ -1,7 +1,7 @@
 import { Readable, Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { from, lastValueFrom } from 'rxjs'
-import type { Wal } from '../../../../src/index.js'
+import type { Wal, WalError } from '../../../../src/index.js'
 import { appendTo } from '../../../../src/rxjs.js'
 import type { Random } from '../../../helpers/random.js'
 import type { Run } from '../run.js'
@@ -41,8 +41,14 @@ export class Source {
     }
   }
 
-  async importInto(wal: Wal<Reading>, signal: AbortSignal): Promise<void> {
-    const { input = 'lines', call = 'writable', hasSequence, hasInvalid } = this.plan
+  /** `auditedCount` returns the number of its records that retention may have deleted. */
+  async importInto(wal: Wal<Reading>, signal: AbortSignal, auditedCount: () => number): Promise<void> {
+    const streams = Array.from({ length: this.plan.hasIds ? 2 : 1 }, () => this.#pipeInto(wal, signal, auditedCount))
+    for (const result of await Promise.allSettled(streams)) if (result.status === 'rejected') throw result.reason
+  }
+
+  async #pipeInto(wal: Wal<Reading>, signal: AbortSignal, auditedCount: () => number): Promise<void> {
+    const { input = 'lines', call = 'writable', hasSequence, hasInvalid, hasIds } = this.plan
     const { valid } = this
     const readingOf = (chunk: unknown) => (input === 'entry' ? (chunk as { data: Reading }).data : (chunk as Reading))
 
@@ -52,9 +58,16 @@ export class Source {
       if (position !== valid[calls++]?.position) this.#run.alarm('recorder:wrong-call', `record ${position}`)
       return day
     }
-    const sequence = hasSequence && ((chunk: unknown) => readingOf(chunk).position)
-    const onInvalid = hasInvalid && (() => undefined)
-    const options = { input, signal, rotateBy, onInvalid, producer: { id: `source-${this.#id}`, sequence } } as never
+    const positionOf = (chunk: unknown) => readingOf(chunk).position
+    const checkRefusal = ({ code, key }: WalError) => {
+      const isDeleted = code === 'WAL_TRUNCATED' && Number(key) <= (this.valid[auditedCount() - 1]?.position ?? 0)
+      if (code !== 'WAL_INVALID_ENTRY' && !isDeleted) this.#run.alarm('recorder:wrong-refusal', `${code} for ${key}`)
+    }
+    const producer = { id: `source-${this.#id}`, sequence: hasSequence && positionOf }
+    const once = hasIds
+      ? { uniqueBy: positionOf, timeOf: positionOf, onInvalid: checkRefusal }
+      : { producer, onInvalid: hasInvalid && (() => undefined) }
+    const options = { input, signal, rotateBy, ...once } as never
 
     const chunks = this.#chunks()
     if (call === 'appendTo')
@@ -63,7 +76,7 @@ export class Source {
     else await pipeline(Readable.from(chunks), wal.writable(options))
 
     if (calls < valid.length) this.#run.alarm('recorder:missing-call', `${calls} of ${valid.length}`)
-    this.acknowledged = valid.length
+    this.acknowledged = Math.max(this.acknowledged, valid.length)
   }
 
   #chunks(): unknown[] {
