@@ -51,14 +51,16 @@ describe('a view', () => {
 
 test("consume() emits in its subscriber's context if another request stores the checkpoint", async () => {
   const wal = await open()
-  const seen = watch(
-    'ann',
-    consume(wal, 'mailer', () => {}, { checkpointIntervalMs: 3_600_000 }),
-  )
-  for (const data of 'ab') await wal.waitForProcessed('mailer', await wal.append(data))
-  await user.run('bob', () => wal.close())
-  await until(() => seen.has('complete ann'))
-  expect([...seen]).toEqual(['next ann', 'complete ann'])
+  const progress = consume(wal, 'mailer', () => {}, { checkpointIntervalMs: 3_600_000 })
+  let storedIndex = 0
+  const noted = progress.pipe(map(({ checkpointIndex }) => (storedIndex = checkpointIndex)))
+  const seen = watch('ann', noted)
+  await wal.append('a')
+  await until(() => storedIndex === 1)
+  await wal.waitForProcessed('mailer', await wal.append('b'))
+  await user.run('bob', () => wal.consumer('mailer').checkpoint())
+  await until(() => storedIndex === 2)
+  expect([...seen]).toEqual(['next ann'])
 })
 
 test.each(['observe', 'appendTo'])("%s() fails in its subscriber's context if another request aborts", async name => {
