@@ -40,11 +40,13 @@ export interface NumberedChunks {
   readonly last: ProducerState
   /** Returns undefined at the end. It may run user code. If that appends, this chunk is left to the caller. */
   chunkAt(offset: number): NumberedChunk | undefined
-  checksum(payload: Uint8Array, previous: number): number
+  checksum(input: Uint8Array, previous: number): number
 }
 
 export interface NumberedChunk {
   readonly payload: Uint8Array
+  /** What the producer's checksum covers: the line before a schema has converted it. */
+  readonly input: Uint8Array
   readonly rotationValue: RotationValue | undefined
 }
 

@@ -139,8 +139,8 @@ export class Admission<In, Commit extends QueuedCommit> {
         const chunk = chunkAt(offset)
         if (chunk === undefined || lastIndex !== this.#watermarks.lastIndex) break
         this.#writer.assertAccepting()
-        const { payload, rotationValue } = chunk
-        const next = { id: last.id, sequence: producer.sequence + 1n, checksum: checksum(payload, producer.checksum!) }
+        const { payload, input, rotationValue } = chunk
+        const next = { id: last.id, sequence: producer.sequence + 1n, checksum: checksum(input, producer.checksum!) }
         if (rotationValue !== undefined) this.#writer.rotateIfChanged(rotationValue)
         this.#addEntry(payload, NO_METADATA, { lastIndex: lastIndex + 1, keys: NO_KEYS, producer: next })
         this.#conditions.producerAccepted(++lastIndex, next)

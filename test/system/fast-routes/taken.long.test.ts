@@ -91,6 +91,15 @@ test('an import with a schema and onInvalid checks its producer once for a chunk
   expect(admit).toHaveBeenCalledOnce()
 })
 
+test('an import whose schema drops a field checks its producer once for a chunk', async () => {
+  const schema = { '~standard': { version: 1, vendor: 'test', validate: () => ({ value: {} }) } } as const
+  await using wal = await openLog(undefined, { encoding: json({ schema }) })
+  const admit = vi.spyOn(Admission.prototype, 'acceptEncoded')
+  await pipeline([BODY], wal.writable({ input: 'lines', producer: { id: 'file' } }))
+  expect((await wal.get(COUNT)).data).toEqual({})
+  expect(admit).toHaveBeenCalledOnce()
+})
+
 test('lines() decodes a chunk at once, even if only one line fits maxLineBytes', async () => {
   const strings = countStrings(text => text.includes(LINE))
   expect(await lines({ maxLineBytes: LINE.length }).end(BODY).toArray()).toHaveLength(COUNT)
