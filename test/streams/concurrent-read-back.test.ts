@@ -29,7 +29,7 @@ test.each([
     decoded++
     return stored as string
   }
-  await using wal = await open(tempDirectory('read-back'), { encoding: json({ upcast }) })
+  await using wal = await (open as typeof openWal)(tempDirectory('read-back'), { encoding: json({ upcast }) })
   const emitted = Array.from({ length: 40 }, (): string[] => [])
   const written = emitted.map((): string[] => [])
   const streams = emitted.map(list => start(wal, ({ data }) => list.push(data)))

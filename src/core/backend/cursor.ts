@@ -6,6 +6,9 @@ import type { IndexRange } from '../types/reports.js'
 /** A position is checked against the history and turned into an index before a backend sees it. */
 export type CursorStart = Exclude<From, { position: string }>
 
+/** Consecutive indexes. */
+export type IndexRun = Pick<IndexRange, 'firstIndex' | 'lastIndex'>
+
 export interface CursorOptions<T> {
   /** Skips decoding, so that each entry's `data` is the stored Buffer. */
   raw?: boolean
@@ -38,7 +41,7 @@ export interface CursorOptions<T> {
    * For a forward reader without a key that needs only some runs of indexes. Returns the one that it needs now. The cursor
    * moves to its start and ends the chunk with it, and so decodes nothing in between. A run that it has passed has no effect.
    */
-  wantedRun?: () => IndexRange | undefined
+  wantedRun?: () => IndexRun | undefined
   /** If true, waits for new entries (tail). If false, ends (replay). */
   live: boolean
   /** A live cursor that lets commits linger while it waits for them. See `LogControl.hurry`. */
