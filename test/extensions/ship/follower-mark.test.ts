@@ -1,8 +1,7 @@
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { directoryStore, shipWal, verifyArchive } from '../../../src/extensions/ship/index.js'
-import { startShipper } from '../../../src/extensions/ship/shipping/shipper.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { followWal, text } from '../../../src/index.js'
+import { followWal, health, text } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { openLog } from '../../helpers/open-log.js'
@@ -72,14 +71,65 @@ describe('the shipper of a follower, beside deleteConsumed', () => {
     endOutage()
   })
 
-  it('is refused if it may not write its mark, unless it ships only once', async () => {
+  it('is refused if it may not write its mark, unless it has hold: false', async () => {
     const { fs, follower, store, logger } = await outbox()
     const open = fs.open.bind(fs)
     const readOnly = Object.assign(new Error('read-only file system'), { code: 'EROFS' })
     fs.open = (path, ...rest) => (path.includes('@shipping') ? Promise.reject(readOnly) : open(path, ...rest))
 
     const error = await walError(shipWal(follower, store, { logger }), 'WAL_UNSUPPORTED')
-    expect(error.message).toContain('deleteConsumed')
-    await (await startShipper(follower, store, { logger }, { isOnce: true })).close()
+    expect(error.message).toContain('--no-hold')
+    await (await shipWal(follower, store, { logger, hold: false })).close()
+  })
+})
+
+describe('the shipper of a follower, on a log without retention', () => {
+  async function plainLog() {
+    const [fs, { logger }] = [new SimulatedFileSystem(), fakeLogger()]
+    const wal = await openLog(fs, { logger })
+    await wal.append('a')
+    const follower = await followWal('/log', { encoding: text(), fileSystem: fs, logger })
+    onTestFinished(() => follower.close().then(() => wal.close()))
+    const marks = async () =>
+      (await fs.list('/log/consumers').catch(() => [])).filter(name => name.includes('@shipping'))
+    return { wal, follower, logger, marks, store: directoryStore(tempDirectory('holds')) }
+  }
+
+  it.each([
+    [true, 1],
+    [false, 0],
+  ])('with hold: %s, leaves %d marks', async (hold, count) => {
+    const { follower, store, logger, marks } = await plainLog()
+    await (await shipWal(follower, store, { logger, hold })).close()
+    expect(await marks()).toHaveLength(count)
+  })
+
+  it('leaves no mark for an archive that does not exist', async () => {
+    const { follower, logger, marks } = await plainLog()
+    await walError(shipWal(follower, directoryStore(`${tempDirectory('holds')}/typo`), { logger }), 'WAL_IO')
+    expect(await marks()).toEqual([])
+  })
+
+  it('refuses hold: false on a writer', async () => {
+    const { wal, store } = await plainLog()
+    await walError(shipWal(wal, store, { hold: false }), 'WAL_INVALID_OPTION')
+  })
+
+  it('ships the entries after a gap, and fails health() and close() in that run only', async () => {
+    const { wal, follower, store, logger } = await plainLog()
+    await (await shipWal(follower, store, { logger })).close()
+    await wal.append('b')
+    await wal.rotate()
+    await wal.truncateBefore(await wal.append('c'), { keepHeld: false })
+    await follower.catchUp()
+
+    const shipper = await shipWal(follower, store, { logger })
+    expect(health(follower).ok).toBe(false)
+    expect(await walError(shipper.close(), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before', index: 2 })
+    await (await shipWal(follower, store, { logger })).close()
+
+    const gap = { firstIndex: 2, lastIndex: 2 }
+    expect(await verifyArchive(store)).toMatchObject({ ok: false, findings: [{ kind: 'gap', ...gap }], lastIndex: 3 })
+    expect(await verifyArchive(store, { allowGapsTo: 2 })).toMatchObject({ ok: true, findings: [], gaps: [gap] })
   })
 })

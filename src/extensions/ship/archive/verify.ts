@@ -1,5 +1,6 @@
 import { allocateMemory } from '../../../codec/bytes/memory.js'
-import { checkArgument, checkOptions, rules } from '../../../core/validate.js'
+import type { IndexRange } from '../../../core/types/reports.js'
+import { checkArgument, checkOptions, integerOf, rules } from '../../../core/validate.js'
 import type { Walk } from '../../../segments/reading/window.js'
 import { systemClock } from '../../../util/clock.js'
 import type { ArchiveStore } from '../stores/store.js'
@@ -21,8 +22,10 @@ import { type Loss, lossesInPlan, type PlannedSegment, planRestore, unrepairedLo
 import { findMissingPart, listParts, readParts } from './snapshots.js'
 import { describeLoss, planViews } from './view-plan.js'
 
+const verifyRules = { ...archiveRules, full: rules.boolean, allowGapsTo: integerOf(0), onProgress: rules.function }
+
 /**
- * Checks that the retained objects are present and intact and that the newest state is complete. With `full`, it passes
+ * Checks that the retained objects are present and intact, that the newest state is complete, and that the archive has no gap. With `full`, it passes
  * only if a restore of that state would give an intact log and no `lostViews`. Changes nothing and is safe to run beside
  * a shipper.
  *
@@ -31,7 +34,7 @@ import { describeLoss, planViews } from './view-plan.js'
  */
 export async function verifyArchive(store: ArchiveStore, options: VerifyArchiveOptions = {}): Promise<ArchiveReport> {
   checkArgument('verifyArchive()', 'store', store, storeRule)
-  checkOptions('verifyArchive()', options, { ...archiveRules, full: rules.boolean, onProgress: rules.function })
+  checkOptions('verifyArchive()', options, verifyRules)
   const archive = new Archive(store, { ...options, clock: systemClock })
   try {
     await archive.refresh()
@@ -66,8 +69,12 @@ export async function verifyArchive(store: ArchiveStore, options: VerifyArchiveO
     defects.push(...lostViews.values())
     const summary = await archive.withRetry(() => summarize(archive, lastSequence, defects))
     const parts = await listParts(archive)
+    const gaps = summary.gaps.filter(({ lastIndex }) => lastIndex > (options.allowGapsTo ?? 0))
+    const findings = [...summary.findings, ...gaps.map(gapFinding)]
     return {
       ...summary,
+      ok: findings.length === 0,
+      findings,
       lostViews: [...lostViews.keys()],
       objects: objects + parts.length,
       bytes: parts.reduce((sum, part) => sum + part.bytes, bytes),
@@ -76,6 +83,11 @@ export async function verifyArchive(store: ArchiveStore, options: VerifyArchiveO
   } catch (error) {
     throw wrapStoreError(store, error)
   }
+}
+
+function gapFinding({ firstIndex, lastIndex }: IndexRange): ArchiveFinding {
+  const message = `Entries ${firstIndex} to ${lastIndex} were deleted before they were shipped, so no view can be rebuilt across them.`
+  return { kind: 'gap', object: '', firstIndex, lastIndex, message }
 }
 
 type Totals = Pick<ArchiveReport, 'objects' | 'bytes' | 'segments'>
@@ -158,7 +170,7 @@ async function summarize(
   archive: Archive,
   lastSequence: number,
   defects: ArchiveFinding[],
-): Promise<Omit<ArchiveReport, keyof Totals | 'lostViews'>> {
+): Promise<Omit<ArchiveReport, keyof Totals | 'lostViews' | 'ok'>> {
   const point = await archive.newestPoint(lastSequence)
   const expired = archive.objects[0]!.first > archive.firstSequence
 
@@ -187,7 +199,6 @@ async function summarize(
   const gaps = mergeRanges((point.gaps ?? []).filter(({ lastIndex }) => lastIndex >= windowStart))
 
   return {
-    ok: findings.length === 0,
     findings,
     gaps,
     logId: archive.logId,
