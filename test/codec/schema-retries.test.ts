@@ -19,6 +19,7 @@ const ROWS: [string, z.ZodType, object, object][] = [
   ['a rename beside an id', z.object({ id, a: z.number() }).transform(renamed), { a: 1 }, { a: 2 }],
   ['a rename beside the time', z.object({ now, a: z.number() }).transform(renamed), { a: 1 }, { a: 2 }],
   ['a renamed time', z.object({ a: z.iso.date() }).transform(renamed), { a: '2030-01-01' }, { a: '2030-01-02' }],
+  ['an id in a default object', z.object({ n: z.number(), meta: z.object({ id }).prefault({}) }), { n: 1 }, { n: 2 }],
   ['a constant default', z.object({ n: z.number().default(1) }), { n: 5 }, {}],
   ['a given time', z.object({ now, id }), { now: 2e12 }, { now: 3e12 }],
   ['the time in seconds', z.object({ seconds, n: z.number() }), { n: 1, unlisted: 1 }, { n: 2 }],
@@ -43,6 +44,24 @@ const SENDERS: [string, Send][] = [
 ]
 
 describe.each(SENDERS)('a reused key with %s', (_, send) => {
+  it('is a duplicate if only an id from a transform differs', async () => {
+    const schema = z.object({ n: z.number() }).transform(record => ({ ...record, id: randomUUID() }))
+    await using wal = await openMemoryWal({ encoding: json<unknown>({ schema }) })
+    await send(wal, { n: 1 })
+    await send(wal, { n: 1 })
+    expect(wal.lastIndex).toBe(1)
+  })
+
+  it.each([z.string(), z.string().optional()])(
+    'does not take a salted hash of another secret for an id',
+    async secret => {
+      const schema = z.object({ secret }).transform(({ secret }) => ({ hash: secret && randomUUID() }))
+      await using wal = await openMemoryWal({ encoding: json<unknown>({ schema }) })
+      await send(wal, { secret: 'a' })
+      await expect(send(wal, { secret: 'b' })).rejects.toThrow(/key|other data/)
+    },
+  )
+
   describe.each([false, true])('with an upcast: %s', hasUpcast => {
     it.each(ROWS)('is a duplicate only for the same body, with %s', async (_, schema, body, other) => {
       const upcast = hasUpcast ? (stored: unknown) => schema.parse(stored) : undefined

@@ -1,6 +1,7 @@
 /* Tells the values that a schema generates, such as an id or the time, from those that it takes or derives from a record. */
 
-import { attempt, copyOf, differences, FAILED, isSameAt, type Path, setAt, valueAt } from './json-tree.js'
+import { aligned } from './aligned.js'
+import { attempt, copyOf, differences, FAILED, isContainer, isSameAt, type Path, setAt, valueAt } from './json-tree.js'
 
 /**
  * Whether `stored` and `sent` came from the same record. `given` is the record that became `sent`, and `rerun` returns what
@@ -13,38 +14,49 @@ export function differOnlyInGenerated(
   rerun: (record: unknown) => unknown,
 ): boolean {
   const run = (record: unknown) => attempt(() => rerun(copyOf(record)))
-  const wasNotGiven = (path: Path) => valueAt(given, path) === undefined
-  let paths = differences(sent, stored)
+  const source = aligned(given, sent)
 
-  // Entries that were stored before the schema dropped a field still have it.
+  // An entry that was stored before the schema dropped a field still has it.
+  let paths = differences(sent, stored)
   const isDropped = (path: Path) => valueAt(sent, path) === undefined && isSameAt(path, stored, given)
   if (paths.some(isDropped)) {
     const storedToday = run(stored)
     paths = paths.filter(path => !isDropped(path) || storedToday === FAILED || valueAt(storedToday, path) !== undefined)
   }
   if (paths.length === 0) return true
+  if (paths.some(path => valueAt(source, path) !== undefined || valueAt(sent, path) === undefined)) return false
 
   // `given` is JSON, which a schema rejects if it takes a Date. Without a dropped field, nothing can have been renamed.
   const again = run(given)
-  if (again === FAILED)
-    return paths.every(wasNotGiven) && differences(given, sent).every(path => valueAt(sent, path) !== undefined)
-  paths = paths.filter(path => isSameAt(path, sent, again))
-  if (paths.length === 0) return true
+  if (again === FAILED) return differences(source, sent).every(path => valueAt(sent, path) !== undefined)
 
-  // What remains is the same in two runs. That may be a time, or a default that is newer than the entry.
-  const mayBeDefault = (path: Path) =>
-    valueAt(stored, path) === undefined || (isTime(valueAt(stored, path)) && isTime(valueAt(sent, path)))
-  if (!paths.every(mayBeDefault)) return false
-  if (paths.every(wasNotGiven)) {
-    const refilled = run(paths.reduce((record, path) => setAt(record, path, undefined), copyOf(sent)))
-    if (paths.every(path => isSameAt(path, sent, refilled))) return true
+  // What is the same in two runs may only be a time, or a default that is newer than the entry.
+  const steady = paths.filter(path => isSameAt(path, sent, again))
+  const isTimeInBoth = (path: Path) => isTime(valueAt(stored, path)) && isTime(valueAt(sent, path))
+  if (!steady.every(path => isTimeInBoth(path) || valueAt(stored, path) === undefined)) return false
+
+  // The schema must fill the fields without the ones that it has dropped. A salted hash of those also differs at each run.
+  const refilled = run(withValues(sent, paths, undefined))
+  const isRefilled = paths.every(path => valueAt(refilled, path) !== undefined)
+  if (isRefilled && steady.every(path => isSameAt(path, sent, refilled))) return true
+
+  // After a rename, the schema rejects its output. But a default gives way to a given value, and a hash does not.
+  if (!isRefilled) {
+    const withStored = run(withValues(source, paths, stored))
+    if (!paths.every(path => isSameAt(path, stored, withStored))) return false
   }
-
-  // A schema that renames a field cannot refill its own output.
-  if (!paths.every(path => isTime(valueAt(sent, path))) || paths.some(path => !wasNotGiven(path))) return false
+  if (steady.length === 0) return true
   waitForClock()
   const later = run(given)
-  return later !== FAILED && paths.every(path => !isSameAt(path, sent, later))
+  return later !== FAILED && steady.every(path => !isSameAt(path, sent, later))
+}
+
+/** Copies `record`, with the values that `from` has at these paths. */
+function withValues(record: unknown, paths: readonly Path[], from: unknown): unknown {
+  let copy = copyOf(record)
+  for (const path of paths)
+    if (isContainer(valueAt(copy, path.slice(0, -1)))) copy = setAt(copy, path, valueAt(from, path))
+  return copy
 }
 
 /** September 2001 in seconds. */

@@ -69,8 +69,10 @@ export function differences(a: unknown, b: unknown): Path[] {
   const found: Path[] = []
   const path: (string | number)[] = []
   function visit(a: unknown, b: unknown): void {
+    if (a === b) return
     if (!isContainer(a) || !isContainer(b) || lengthOf(a) !== lengthOf(b)) {
-      if (!(a === b || builtin('util').isDeepStrictEqual(a, b))) found.push([...path])
+      if (!isObject(a) || !isObject(b) ? !Object.is(a, b) : !builtin('util').isDeepStrictEqual(a, b))
+        found.push([...path])
       return
     }
     for (const key of Array.isArray(a) ? a.keys() : Object.keys({ ...a, ...b })) {
@@ -84,7 +86,7 @@ export function differences(a: unknown, b: unknown): Path[] {
 }
 
 export function isSame(a: unknown, b: unknown): boolean {
-  return a === b || differences(a, b).length === 0
+  return differences(a, b).length === 0
 }
 
 export function isSameAt(path: Path, a: unknown, b: unknown): boolean {

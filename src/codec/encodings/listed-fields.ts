@@ -14,7 +14,7 @@ interface Watched {
 export function listedFields(input: unknown, parse: (value: unknown) => unknown): unknown {
   const listed = attempt(() => {
     const isInstance = isObject(input) && !isContainer(input) && !('toJSON' in input)
-    const { proxy, read } = watch(isInstance ? { ...input } : input)
+    const { proxy, read } = watch(isInstance ? { ...(input as object) } : input)
     // The copy reads what the schema passes on unchecked.
     copyOf(parse(proxy))
     return read
