@@ -1,4 +1,5 @@
-import { builtin } from '../util/builtins.js'
+import type { Writable } from 'node:stream'
+import { systemClock } from '../util/clock.js'
 
 /** An input that stays open this long after its first line is a live source, whose readers must not wait for the second. */
 const MAX_HOLD_MS = 500
@@ -14,13 +15,12 @@ export class FirstLine<Held> {
   /** False once somebody needs the line before the end of the input. */
   mayHold = true
   #held: Held | undefined
-  #timer: NodeJS.Timeout | undefined
+  #cancelTimer: (() => void) | undefined
 
   hold(line: Held): void {
     this.#held = line
     if (this.onDue === undefined) return
-    // Not util/timers.ts, which a bundle with only lines() should not include.
-    this.#timer = builtin('timers').setTimeout(() => this.releaseNow(), MAX_HOLD_MS)
+    this.#cancelTimer = systemClock.setTimer(() => this.releaseNow(), MAX_HOLD_MS, { keepAlive: true })
   }
 
   releaseNow(): void {
@@ -35,7 +35,7 @@ export class FirstLine<Held> {
 
   take(): Held | undefined {
     const held = this.#held
-    if (held !== undefined) builtin('timers').clearTimeout(this.#timer)
+    this.#cancelTimer?.()
     this.#held = undefined
     return held
   }
@@ -48,4 +48,9 @@ export function parseArrayOfObjects(json: string): unknown[] | undefined {
   return values.every(value => typeof value === 'object' && value !== null && !Array.isArray(value))
     ? values
     : undefined
+}
+
+/** The `onDue` of a stream. Bind it to that stream. */
+export function writeNothing(this: Writable): void {
+  if (this.writable) this.write('')
 }

@@ -3,6 +3,7 @@ import type { WalError } from '../core/errors.js'
 import type { StreamReport, WalWritable } from '../core/types/write-streams.js'
 import { nextTick } from '../util/timers.js'
 import type { Appender } from './appender.js'
+import { writeNothing } from './first-line.js'
 import { type Callback, destroyedError, settle } from './lifecycle.js'
 
 type Reporting = Pick<WalWritable, keyof StreamReport | 'unterminatedBytes' | 'settled'>
@@ -22,7 +23,7 @@ export function withReport<Options, Stream extends Writable>(Base: new (options:
     constructor(appender: Appender<unknown, unknown>, options: Options) {
       super(options)
       this.#appender = appender
-      appender.onLineDue = () => this.writable && this.write('')
+      appender.onLineDue(writeNothing.bind(this))
     }
 
     override write(chunk: unknown, encoding?: BufferEncoding | Callback, callback?: Callback): boolean {

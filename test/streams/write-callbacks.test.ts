@@ -6,7 +6,7 @@ import { json } from '../../src/index.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 import { storedData, WRITE_STREAMS } from './write-streams.js'
 
-const dispose = (stream: Writable) => (stream as unknown as AsyncDisposable)[Symbol.asyncDispose]()
+const dispose = async (stream: Writable) => (stream as unknown as AsyncDisposable)[Symbol.asyncDispose]()
 const written = (stream: Writable, chunk: unknown) =>
   new Promise<void>((resolve, reject) => stream.write(chunk, error => (error ? reject(error) : resolve())))
 
