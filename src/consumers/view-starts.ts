@@ -1,10 +1,5 @@
 import { viewStartName } from '../checkpoints/name.js'
-import {
-  type CheckpointReader,
-  type CheckpointStore,
-  type ConsumerPosition,
-  isRemoteStore,
-} from '../core/backend/checkpoint-store.js'
+import type { CheckpointReader, CheckpointStore, ConsumerPosition } from '../core/backend/checkpoint-store.js'
 import type { ReadableLog } from '../core/backend/log.js'
 import type { History } from '../core/history.js'
 import type { ViewStarts } from '../core/internals.js'
@@ -16,6 +11,7 @@ interface ViewStartsConfig {
   log: ReadableLog<unknown>
   history: History
   store: CheckpointStore | undefined
+  openStarts?: () => Promise<CheckpointStore>
   readCheckpoints?: (() => Promise<CheckpointReader>) | undefined
 }
 
@@ -41,7 +37,6 @@ export class StoredViewStarts implements ViewStarts {
 
   async list(): Promise<ConsumerPosition[]> {
     const { store, readCheckpoints } = this.#config
-    if (isRemoteStore(store)) return []
     const from = (await readCheckpoints?.()) ?? store!
     const views = (await from.listStartedViews?.()) ?? []
     return views.flatMap(view => {
@@ -51,19 +46,22 @@ export class StoredViewStarts implements ViewStarts {
   }
 
   async record(view: string, index: number): Promise<void> {
-    const { log, store, history } = this.#config
-    if (store === undefined || !isWorking(log)) return
+    const { log, history, openStarts } = this.#config
+    if (!isWorking(log)) return
     const name = viewStartName(view)
     const record = { logId: history.logId, position: positionAt(index, history.epochs) }
-    const write = () => store.store(name, record, { replace: true }).finally(() => store.release(name))
+    const write = async () => {
+      const store = this.#config.store ?? (await openStarts!())
+      await store.store(name, record, { replace: true, takeOver: true }).finally(() => store.release(name))
+    }
     const written = this.#writes.then(write)
     this.#writes = written.catch(() => undefined) // The caller receives the error.
-    await written
+    // A follower may have no write access, and must work without it.
+    await (log.follower === undefined ? written : this.#writes)
   }
 
   async copy({ name, index, loss }: ConsumerPosition): Promise<void> {
-    const { log, store } = this.#config
-    if (isRemoteStore(store)) return
+    const { log } = this.#config
     await this.record(name, loss === undefined ? Math.min(index, log.lastIndex) : 0)
   }
 }

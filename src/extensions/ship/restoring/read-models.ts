@@ -192,7 +192,8 @@ class Recovery {
 
   /** Only a read model has a recorded start. After a restore, that tells its checkpoint from another consumer's. */
   async #recordName({ name }: RestorableView): Promise<void> {
-    const { consumers } = this.#wal.shared?.owned() ?? this.#wal
+    const { log, consumers } = this.#wal.shared?.owned() ?? this.#wal
+    if (log.follower !== undefined) return
     // A missing record costs only a warning, so a full disk must not fail the start. The next call tries again.
     await consumers.viewStarts.record(name, 0).catch(() => undefined)
   }
