@@ -70,7 +70,7 @@ const RULES = {
     mark: 'shipping',
     label: name => `separate shipper '${name}'`,
     step: () =>
-      'A shipper in another process releases them when it has uploaded them. If it has stopped, start it, or the archive will lack them. Only if its archive is retired, wait for its hold to end, which takes at most an hour.',
+      'A shipper in another process releases them when it has uploaded them. If it has stopped, start it, or the archive will lack them. Only if its archive is retired, pass its name to deleteConsumer(), or wait for its hold to end, which takes at most an hour.',
   },
   /** A snapshotStore() in the log. Nothing can make it save, so a limit passes it too. */
   'snapshot-store': {

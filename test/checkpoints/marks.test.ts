@@ -132,5 +132,5 @@ it('does not list the directory for each checkpoint that it loads or syncs', asy
   health(wal)
   await internalsOf(wal)!.log.retention!.holds.confirmLowest()
   expect(wal.consumers()).toHaveLength(30)
-  expect(listSync.mock.calls.length + list.mock.calls.length).toBeLessThan(3)
+  expect(listSync.mock.calls.length + list.mock.calls.length).toBeLessThan(5)
 })

@@ -32,7 +32,7 @@ async function runRetention(wal: Wal<string>): Promise<void> {
 /** Disk space, in whole blocks, of the segments that overlap the range. */
 function segmentBytes(wal: Wal<string>, from: number, to: number): number {
   const held = wal.segments().filter(({ firstIndex, lastIndex }) => lastIndex >= from && firstIndex <= to)
-  return held.reduce((sum, { bytes }) => sum + Math.ceil(bytes / 4096) * 4096, 0)
+  return held.reduce((sum, { bytes }) => sum + bytes, 0)
 }
 
 describe('retention', () => {
@@ -97,7 +97,7 @@ describe('retention', () => {
     expect(wal.firstIndex).toBe(2)
     const [info] = wal.consumers()
     expect(info).toMatchObject({ name: 'closed', checkpointIndex: 1, active: false })
-    expect(info!.heldBytes).toBe(segmentBytes(wal, 2, 7))
+    expect(info!.heldBytes).toBe(segmentBytes(wal, 2, wal.lastIndex))
     await wal.deleteConsumer('closed')
     await fillUntilDeleted(wal, 6)
     await wal.close()
@@ -177,7 +177,7 @@ describe('retention', () => {
     await until(() => wal.firstIndex >= first)
     await runRetention(wal)
     expect(Math.min(wal.firstIndex, 8)).toBe(first)
-    expect(wal.consumers()[0]!.heldBytes > 0).toBe(first <= 2)
+    expect(wal.consumers()[0]!.heldBytes).toBe(segmentBytes(wal, 2, wal.lastIndex))
     await wal.close()
   })
 

@@ -5,6 +5,7 @@ import { jetStreamFixture } from '../helpers/jetstream/fixture.js'
 import { oneServer } from '../helpers/jetstream/one-server.js'
 import { busyWriterSuite } from './busy-writer-suite.js'
 import { idleCursorSuite } from './follow-suite.js'
+import { holdsTableSuite } from './holds-table-suite.js'
 import { basicSuites, faultSuites, oneKeySuites, streamSuites } from './suites.js'
 
 let current: TestContext
@@ -20,6 +21,7 @@ describe('JetStream', () => {
   faultSuites(createFixture)
   streamSuites(createFixture)
   oneKeySuites(createFixture)
+  holdsTableSuite(createFixture)
 })
 
 // Replicas lag a busy leader, and any of them may answer a read.

@@ -533,7 +533,7 @@ describe('deleteConsumed', () => {
     await turns(50)
     expect(wal.firstIndex).toBe(1)
     expect((await fillUp(wal)).message).toContain(
-      "'uplink' has no checkpoint. Remove a retired reader from retention.holdForConsumers.",
+      "'uplink' has no checkpoint. If it is a view of scanLog(), call subscribe() on it.",
     )
   })
 })

@@ -42,13 +42,15 @@ export interface MarkStore {
   /** Both resolve once the change is durable. Calls for one mark must not overlap. */
   add(mark: string): Promise<void>
   remove(mark: string): Promise<void>
+  /** Removes the marks with which a reader in another process has stored its progress. */
+  removeProgress?(name: string): Promise<void>
 }
 
 /** Stores the positions of a log's consumers. */
 export interface CheckpointStore {
   /** The names that have a checkpoint. May omit those that other processes created after the log was opened. */
   list(): readonly string[]
-  /** The read models whose start is recorded. Only file logs record it. */
+  /** The read models whose start is recorded. */
   listStartedViews?(): Promise<string[]>
   /** The consumers that have a run mark, with or without a checkpoint. See checkpoints/marks.ts. */
   listRunMarks?(): Promise<string[]>

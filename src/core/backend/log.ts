@@ -80,6 +80,8 @@ export interface LogReader<T> {
    * and no index has been reused. A follower calls it when it sees the truncation. Returns an unsubscribe function.
    */
   onTailTruncation(listener: TruncationListener): () => void
+  /** For a log without segments: an estimate of the size of the entries from `index` on. */
+  bytesFrom?(index: number): number
   /** Writers only. */
   readonly retention?: LogRetention
   /** Writers only. */

@@ -197,7 +197,7 @@ describe('a load', () => {
 
   it('fails like a replay once the first entries are gone', async () => {
     const { wal } = await stored()
-    await wal.truncateBefore(10)
+    await wal.truncateBefore(10, { keepHeld: false })
     await walError(aggregates(wal, { ...sums, snapshots: 's' }).load('k'), 'WAL_TRUNCATED')
   })
 
@@ -234,7 +234,8 @@ describe('a load', () => {
         await live.update(key, () => events).catch(error => expect(error.code).toBe('WAL_TRUNCATED'))
       else if (choice < 84) await wal.append(1, { key, deletes: choice % 2 ? 'key' : 'earlier' })
       else if (choice < 90) await wal.truncateAfter(Math.max(wal.firstIndex - 1, wal.lastIndex - random.below(200)))
-      else if (choice < 91) await wal.truncateBefore(wal.firstIndex + random.below(wal.lastIndex - wal.firstIndex + 2))
+      else if (choice < 91)
+        await wal.truncateBefore(wal.firstIndex + random.below(wal.lastIndex - wal.firstIndex + 2), { keepHeld: false })
       else if (choice < 93) await wal.compact()
       else if (choice < 96) {
         await wal.close()
@@ -543,7 +544,7 @@ describe('erasure', () => {
 
   const causes = {
     'a deletion': (wal: Wal<unknown>) => wal.deleteKey('k', 0),
-    'a head truncation': (wal: Wal<unknown>) => wal.truncateBefore(2),
+    'a head truncation': (wal: Wal<unknown>) => wal.truncateBefore(2, { keepHeld: false }),
     'a tail truncation': (wal: Wal<unknown>) => wal.truncateAfter(299),
   }
   it.each(Object.entries(causes))('removes a stale file of an NDJSON log soon after %s', async (_, makeStale) => {
@@ -595,7 +596,7 @@ describe.each(['written', 'checked'])('a head truncation beside states that the 
     [302, ['c']],
   ])('before %i reads and removes only those that lost entries', async (index, expected) => {
     const { wal, reads, kept } = await setUp()
-    await wal.truncateBefore(index)
+    await wal.truncateBefore(index, { keepHeld: false })
     await wal.close()
     expect(kept()).toEqual(expected)
     expect(reads()).toBe(3 - expected.length)
@@ -609,7 +610,7 @@ describe.each(['written', 'checked'])('a head truncation beside states that the 
   )('does not hide %s from the same sweep', async (_, makeStale) => {
     const { wal, kept } = await setUp()
     await makeStale(wal)
-    await wal.truncateBefore(2)
+    await wal.truncateBefore(2, { keepHeld: false })
     await wal.close()
     expect(kept()).toEqual(['b'])
   })
@@ -617,7 +618,7 @@ describe.each(['written', 'checked'])('a head truncation beside states that the 
   it('removes the state of a key whose deletion it truncates', async () => {
     const { wal, kept } = await setUp()
     await wal.deleteKey('c', 0)
-    await wal.truncateBefore(await wal.append(1))
+    await wal.truncateBefore(await wal.append(1), { keepHeld: false })
     await wal.close()
     expect(kept()).toEqual([])
   })

@@ -1,3 +1,4 @@
+import { rmSync } from 'node:fs'
 import { DatabaseSync } from 'node:sqlite'
 import { expect, it, onTestFinished } from 'vitest'
 import { copyWal } from '../../../src/extensions/admin/index.js'
@@ -10,13 +11,14 @@ import { eventually, openFollower, openWriter, uniqueName } from '../../helpers/
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { openLog } from '../../helpers/open-log.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 import { until, walError } from '../../helpers/waiting.js'
 
 const nats = oneServer()
 
 /** A host with its own database. */
-function host() {
-  const database = new DatabaseSync(':memory:')
+function host(path = ':memory:') {
+  const database = new DatabaseSync(path)
   onTestFinished(() => database.close())
   database.exec('CREATE TABLE seen (entry INTEGER PRIMARY KEY)')
   const insert = database.prepare('INSERT INTO seen VALUES (?)')
@@ -142,6 +144,24 @@ it('neither trusts nor moves a stored checkpoint of its name', async () => {
   expect(wal.consumers()).toMatchObject([{ name: 'view', checkpointIndex: 2 }])
   await Promise.all([wal.close(), running])
   expect((await openFollower(nats.nc, name)).consumers()).toMatchObject([{ checkpointIndex: 1 }])
+})
+
+it.each(['catchUp', 'run'] as const)("refuses a lost view with from: 'start' that has used %s()", async call => {
+  const root = tempDirectory('read-model')
+  onTestFinished(() => rmSync(root, { recursive: true }))
+  const wal = await openWriter(nats.nc, uniqueName())
+  const modelIn = (file: string) => host(`${root}/${file}`).view(wal, { from: 'start' })
+  await wal.appendBatch(['a', 'b', 'c'])
+  const stopping = new AbortController()
+  const first = call === 'run' ? modelIn('lost.db').run({ signal: stopping.signal }) : modelIn('lost.db').catchUp()
+  if (call === 'run') await wal.waitForProcessed('view', 3)
+  stopping.abort()
+  await first
+  await wal.truncateBefore(3, { keepHeld: false })
+
+  expect((await walError(modelIn('new.db').catchUp(), 'WAL_TRUNCATED')).message).toContain('has run before')
+  await wal.deleteConsumer('view')
+  await modelIn('accepted.db').catchUp()
 })
 
 it('fails only on the hosts whose files need deleted entries', async () => {

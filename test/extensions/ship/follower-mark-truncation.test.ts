@@ -1,5 +1,6 @@
 import { readdirSync, renameSync } from 'node:fs'
 import { describe, expect, it, onTestFinished } from 'vitest'
+import { shipperName } from '../../../src/core/hold-kind.js'
 import { trimWal } from '../../../src/extensions/admin/index.js'
 import { directoryStore, shipWal, verifyArchive } from '../../../src/extensions/ship/index.js'
 import { followWal, openWal, text, type Wal } from '../../../src/index.js'
@@ -35,6 +36,8 @@ async function outbox() {
   return log
 }
 
+const SHIPPER = expect.stringMatching(/^separate shipper 'walrus\.shipper\./)
+
 describe('the mark of a separate shipper', () => {
   it('stops truncateBefore() with keepHeld: true at the first unshipped entry', async () => {
     const { wal, store, ship } = await outbox()
@@ -46,18 +49,19 @@ describe('the mark of a separate shipper', () => {
 
   it('makes truncateBefore() reject until the entries are shipped', async () => {
     const { wal, ship } = await outbox()
-    expect(await walError(wal.truncateBefore(5), 'WAL_UNSUPPORTED')).toMatchObject({ heldBy: ['a shipper'] })
+    expect(await walError(wal.truncateBefore(5), 'WAL_UNSUPPORTED')).toMatchObject({ heldBy: [SHIPPER] })
     expect((await wal.get(2)).data).toBe('b')
     await ship()
     await wal.truncateBefore(5)
     expect(wal.firstIndex).toBe(5)
   })
 
-  it('makes truncateBefore() advise starting it, and not deleteConsumer()', async () => {
+  it('makes truncateBefore() advise starting it first', async () => {
     const { wal } = await outbox()
     const { message } = await walError(wal.truncateBefore(5), 'WAL_UNSUPPORTED')
-    expect(message).toMatch(/If it has stopped, start it.*Only if its archive is retired, wait/)
-    expect(message).not.toContain('deleteConsumer')
+    expect(message).toMatch(
+      /If it has stopped, start it.*Only if its archive is retired, pass its name to deleteConsumer/,
+    )
   })
 
   it('leaves the advice for a listed consumer whole, if both are behind', async () => {
@@ -68,11 +72,18 @@ describe('the mark of a separate shipper', () => {
     await reopened.append('e')
 
     const { message, heldBy } = await walError(reopened.truncateBefore(6), 'WAL_UNSUPPORTED')
-    expect(heldBy).toEqual(["consumer 'api'", 'a shipper'])
+    expect(heldBy).toEqual(["consumer 'api'", SHIPPER])
     expect(message).toContain('If it has stopped, start it')
     expect(message).toContain(
       'Only if a reader that is named here will never run again, remove it from retention.holdForConsumers, and then pass its name to deleteConsumer().',
     )
+  })
+
+  it('is removed by deleteConsumer()', async () => {
+    const { wal, store } = await outbox()
+    await wal.deleteConsumer(shipperName(store.name))
+    await wal.truncateBefore(5)
+    expect(wal.firstIndex).toBe(5)
   })
 
   it('is passed by keepHeld: false', async () => {

@@ -85,7 +85,8 @@ export async function checkAgainstReplay(
           trim: () => wal.append({ id: `trim${id}` }, { key, deletes: 'earlier' }),
           load: () => store.load(key),
           truncateAfter: () => wal.truncateAfter(Math.max(wal.firstIndex - 1, wal.lastIndex - n)),
-          truncateBefore: () => wal.truncateBefore(Math.max(wal.firstIndex, wal.committedIndex + 1 - n)),
+          truncateBefore: () =>
+            wal.truncateBefore(Math.max(wal.firstIndex, wal.committedIndex + 1 - n), { keepHeld: false }),
           reset: () => wal.reset(wal.firstIndex + n),
         }
         return actions[operation]()

@@ -70,7 +70,7 @@ const definitions = {
   ),
   walrus_producers: gauge('Number of producer ids with a stored sequence. The limit is 1,024.'),
   walrus_consumer_lag_entries: gauge('Committed entries that the consumer has not processed.', CONSUMER),
-  walrus_consumer_held_bytes: gauge('Bytes retained for the consumer.', CONSUMER),
+  walrus_consumer_held_bytes: gauge('Size of the segments that the consumer has yet to process.', CONSUMER),
   walrus_consumer_stalled_seconds: gauge(
     'Seconds without a successful call once stallTimeoutMs has passed, otherwise 0.',
     CONSUMER,
