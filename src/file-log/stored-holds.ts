@@ -132,7 +132,7 @@ export async function readStoredLog(fs: FileSystem, directory: string, manifest:
   const lastIndex = manifest.closed ? manifest.recoveryPoint.index : Infinity
   const log = { ...manifest, epochs, firstIndex: chain.firstIndex, lastIndex }
   const stored = new DirectoryHolds({ fs, clock: systemClock, directory, log, isWriter: false })
-  const holds = new Holds({ log, stored, clock: systemClock })
+  const holds = new Holds({ log, stored })
   await holds.refresh('trim')
   return { chain, holds }
 }

@@ -3,7 +3,7 @@ import { type Deleter, type HoldKind, stops } from '../core/hold-kind.js'
 import { hasFact, IS_EVENT_STORE } from '../core/log-facts.js'
 import { holdsFor, type ResolvedRetention } from '../core/options.js'
 import { minimum } from '../util/arrays.js'
-import { type Clock, pauseOrAbort } from '../util/clock.js'
+import { pauseOrAbort, systemClock } from '../util/clock.js'
 
 /** How long a call waits for holds to advance or to be stored. The wait needs a limit, because either can hang. */
 export const HOLD_PATIENCE_MS = 1000
@@ -25,7 +25,6 @@ export interface HoldsConfig {
   log: { readonly firstIndex: number; readonly facts?: number | undefined }
   stored: StoredHolds
   retention?: ResolvedRetention | undefined
-  clock: Clock
 }
 
 export function fixedHold(name: string, kind: HoldKind, from: number): RetentionHold {
@@ -142,14 +141,16 @@ export class Holds implements HoldList {
     return [...this.#registered].flatMap(hold => hold.hurry?.(index) ?? [])
   }
 
-  /** Gives the readers that are `behind` a moment to catch up, unless one of them is known not to run. */
+  /**
+   * Gives the readers that are `behind` a moment to catch up, unless one of them is known not to run. Handlers and other
+   * processes take real time, whichever clock the log has.
+   */
   async waitForRunning(behind: () => RetentionHold[]): Promise<void> {
-    const { clock } = this.#config
-    const deadline = clock.monotonic() + HOLD_PATIENCE_MS
-    for (let delayMs = 1; clock.monotonic() < deadline; delayMs = Math.min(2 * delayMs, MAX_POLL_MS)) {
+    const deadline = systemClock.monotonic() + HOLD_PATIENCE_MS
+    for (let delayMs = 1; systemClock.monotonic() < deadline; delayMs = Math.min(2 * delayMs, MAX_POLL_MS)) {
       const holds = behind()
       if (holds.length === 0 || !holds.every(hold => hold.isRemote || isRunning(hold))) return
-      await pauseOrAbort(clock, delayMs)
+      await pauseOrAbort(systemClock, delayMs)
       if (holds.some(hold => hold.isRemote)) await this.refresh('truncateBefore')
     }
   }
