@@ -1,14 +1,14 @@
 // What `info` learns from the disk of a log, and not from its writer's report.
 
-import { holdKind } from '../core/hold-kind.js'
 import type { Problem } from '../core/types/reports.js'
-import type { InspectedConsumer } from '../extensions/admin/consumer-report.js'
 import { needsRepair } from '../extensions/admin/findings.js'
 import type { WalInspection } from '../extensions/admin/inspect.js'
 import { absolutePath } from '../file-system/absolute-path.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { examineLog } from '../integrity/examine.js'
+import type { HoldReport } from '../log/hold-advice.js'
 import { bytesText } from '../util/byte-size.js'
+import type { StoredLog } from './stored-log.js'
 import { plural } from './text.js'
 
 /** A write that fails for lack of space is taken back, so a full disk can have some bytes free. */
@@ -16,11 +16,11 @@ const FULL_BELOW_BYTES = 1 << 20
 
 /** Returns `known`, and what would make a start of the writer fail. It names the reader that holds a full disk. */
 export async function withDirectoryProblems(
-  directory: string,
+  stored: StoredLog,
   log: WalInspection,
-  consumers: readonly InspectedConsumer[],
   known: readonly Problem[],
 ): Promise<Problem[]> {
+  const directory = stored.location
   // A writer that reports knows better whether its writes fit.
   const isWriting = log.writer.state !== 'closed' && !known.some(({ kind }) => CANNOT_WRITE.includes(kind))
   const problems = [
@@ -28,7 +28,9 @@ export async function withDirectoryProblems(
     ...(isWriting ? [] : await fullDiskProblems(directory)),
     ...(log.writer.state === 'crashed' ? await recoveryProblems(directory, log) : []),
   ]
-  return problems.map(problem => (LACKS_SPACE.includes(problem.kind) ? withHold(problem, log, consumers) : problem))
+  const lacksSpace = ({ kind }: Problem) => LACKS_SPACE.includes(kind)
+  const holds = problems.some(lacksSpace) ? await stored.holds!() : []
+  return problems.map(problem => (lacksSpace(problem) ? withHold(problem, log, holds) : problem))
 }
 
 const CANNOT_WRITE: readonly Problem['kind'][] = ['crashed', 'silent', 'failed']
@@ -49,17 +51,16 @@ async function recoveryProblems(directory: string, { segments }: WalInspection):
 }
 
 /** Retention and `trim` delete whole segments, oldest first, so the slowest reader of that one holds all the space. */
-function withHold(problem: Problem, { segments }: WalInspection, consumers: readonly InspectedConsumer[]): Problem {
+function withHold(problem: Problem, { segments, lastIndex }: WalInspection, holds: readonly HoldReport[]): Problem {
   const [oldest] = segments
-  const [slowest] = consumers
-    // Between two saves, the hold of a view lags on purpose.
-    .filter(({ name, lagEntries }) => lagEntries > 0 && (oldest?.sealed || holdKind(name) !== 'view'))
-    .sort((a, b) => a.checkpointIndex - b.checkpointIndex)
-  if (oldest === undefined || slowest === undefined || slowest.checkpointIndex >= oldest.lastIndex) return problem
+  // Between two saves, the hold of a view lags on purpose. An event store is no reader that could catch up.
+  const slowest = holds.find(({ kind }) => kind !== 'event-store' && (oldest?.sealed || kind !== 'view'))
+  if (oldest === undefined || slowest === undefined || slowest.from > oldest.lastIndex) return problem
   // Another program has filled the disk of a log that is this small.
   if (!oldest.sealed && oldest.bytes < FULL_BELOW_BYTES) return problem
 
-  const { name, lagEntries, heldBytes } = slowest
-  const hold = `Consumer ${name} has yet to process ${plural(lagEntries, 'entry', 'entries')}, and so holds ${bytesText(heldBytes)}.`
-  return { ...problem, name, message: `${hold} ${problem.message}` }
+  const { name, label, from, step } = slowest
+  const entries = plural(lastIndex - Math.max(from, oldest.firstIndex) + 1, 'entry', 'entries')
+  const bytes = bytesText(segments.reduce((sum, segment) => sum + segment.bytes, 0))
+  return { ...problem, name, message: `${problem.message} The log keeps ${entries} (${bytes}) for ${label}. ${step}` }
 }

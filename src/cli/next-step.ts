@@ -45,7 +45,7 @@ const CRASHED_WITH_OTHERS: Step = [
   'the-writer-is-dead-or-hangs',
 ]
 const HELD_DISK: Step = [
-  `${FREE_SPACE} The log keeps what that reader holds, so get it running. Retire it only if nobody needs its entries.`,
+  `${FREE_SPACE} To release what that reader holds, follow the advice of the message. Retire it only if nobody needs its entries.`,
   'the-disk-is-full',
 ]
 const LOST_CONSUMER: Step = [

@@ -24,8 +24,10 @@ interface HoldRule {
   readonly mark?: string
   /** Names the reader in `WalError.heldBy`. */
   label(name: string): string
-  /** Sentences that say how to release the entries. They suggest no deletion without its condition. */
+  /** Sentences that say how to release the entries. */
   step(name: string): string
+  /** How to remove the hold for good. The message of a full log omits it, because shortening could drop its condition. */
+  readonly retire?: string
 }
 
 const VIEW_PREFIX = 'walrus.view.'
@@ -39,8 +41,9 @@ const RULES = {
   consumer: {
     stops: UNFORCED,
     label: name => `consumer '${name}'`,
-    step: () =>
-      'Get the reader running. Only if a reader that is named here will never run again, remove it from retention.holdForConsumers, and then pass its name to deleteConsumer().',
+    step: () => 'Get the reader running.',
+    retire:
+      'Only if a reader that is named here will never run again, remove it from retention.holdForConsumers, and then pass its name to deleteConsumer().',
   },
   /** A scanLog() view. A consumer can be moved past deleted entries, but a view would never start again. */
   view: {
@@ -70,7 +73,9 @@ const RULES = {
     mark: 'shipping',
     label: name => `separate shipper '${name}'`,
     step: () =>
-      'A shipper in another process releases them when it has uploaded them. If it has stopped, start it, or the archive will lack them. Only if its archive is retired, pass its name to deleteConsumer(), or wait for its hold to end, which takes at most an hour.',
+      'A shipper in another process releases them when it has uploaded them. If it has stopped, start it, or the archive will lack them.',
+    retire:
+      'Only if its archive is retired, pass its name to deleteConsumer(), or wait for its hold to end, which takes at most an hour.',
   },
   /** A snapshotStore() in the log. Nothing can make it save, so a limit passes it too. */
   'snapshot-store': {

@@ -44,7 +44,7 @@ function withoutStandIns<H extends NamedHold>(holds: readonly H[]): H[] {
 
 function obstacleOf({ name, kind, lacksCheckpoint }: NamedHold): Obstacle {
   const { label, step } = HOLD_RULES[kind]
-  const unstarted = `'${name}' has no checkpoint. If it is a view of scanLog(), call subscribe() on it. `
+  const unstarted = `'${name}' has no checkpoint. If it is a view of scanLog(), call subscribe() on it. Remove a retired reader from retention.holdForConsumers. `
   return { label: label(name), step: (lacksCheckpoint ? unstarted : '') + step(name) }
 }
 
@@ -81,6 +81,7 @@ export function unsavedEntriesError(log: string, index: number, views: readonly 
 /** The refusal of a truncateBefore() that would pass any other holds. */
 export function unprocessedEntriesError(log: string, index: number, holds: readonly NamedHold[]): WalError {
   const { heldBy, names, steps } = summarize(holds)
-  const message = `truncateBefore(${index}) removed nothing from ${log}, because some of those entries are still needed by ${names}. Pass { keepHeld: true } to delete only what nobody needs, or await waitForProcessed() or the shipper's flush() first. ${steps} Only to drop that backlog for good, pass { keepHeld: false }.`
+  const advice = [steps, ...new Set(holds.flatMap(({ kind }) => HOLD_RULES[kind].retire ?? []))].join(' ')
+  const message = `truncateBefore(${index}) removed nothing from ${log}, because some of those entries are still needed by ${names}. Pass { keepHeld: true } to delete only what nobody needs, or await waitForProcessed() or the shipper's flush() first. ${advice} Only to drop that backlog for good, pass { keepHeld: false }.`
   return new WalError('WAL_UNSUPPORTED', message, { index, heldBy })
 }

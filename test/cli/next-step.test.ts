@@ -165,7 +165,7 @@ describe('a crashed writer', () => {
     const full = {
       ...sentTo('disk-full', 'the-disk-is-full'),
       name: 'retired',
-      message: expect.stringContaining('process 5 entries'),
+      message: expect.stringMatching(/keeps 5 entries .* for consumer 'retired'/),
     }
     expect(await problems('crashed')).toMatchObject([{ kind: 'crashed' }, full])
   })

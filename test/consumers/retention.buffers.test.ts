@@ -29,9 +29,9 @@ async function runRetention(wal: Wal<string>): Promise<void> {
   }
 }
 
-/** Disk space, in whole blocks, of the segments that overlap the range. */
-function segmentBytes(wal: Wal<string>, from: number, to: number): number {
-  const held = wal.segments().filter(({ firstIndex, lastIndex }) => lastIndex >= from && firstIndex <= to)
+/** The size of the segments from the one that has this entry. */
+function bytesFrom(wal: Wal<string>, from: number): number {
+  const held = wal.segments().filter(({ lastIndex }) => lastIndex >= from)
   return held.reduce((sum, { bytes }) => sum + bytes, 0)
 }
 
@@ -97,7 +97,7 @@ describe('retention', () => {
     expect(wal.firstIndex).toBe(2)
     const [info] = wal.consumers()
     expect(info).toMatchObject({ name: 'closed', checkpointIndex: 1, active: false })
-    expect(info!.heldBytes).toBe(segmentBytes(wal, 2, wal.lastIndex))
+    expect(info!.heldBytes).toBe(bytesFrom(wal, 2))
     await wal.deleteConsumer('closed')
     await fillUntilDeleted(wal, 6)
     await wal.close()
@@ -177,7 +177,7 @@ describe('retention', () => {
     await until(() => wal.firstIndex >= first)
     await runRetention(wal)
     expect(Math.min(wal.firstIndex, 8)).toBe(first)
-    expect(wal.consumers()[0]!.heldBytes).toBe(segmentBytes(wal, 2, wal.lastIndex))
+    expect(wal.consumers()[0]!.heldBytes).toBe(bytesFrom(wal, 2))
     await wal.close()
   })
 
