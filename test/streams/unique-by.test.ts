@@ -214,16 +214,20 @@ it('starts no segment for a repeat with rotateBy', async () => {
   expect(wal.segments().map(({ firstIndex }) => firstIndex)).toEqual([1, 2])
 })
 
-it('finds each id among many segments', async () => {
+it.each([
+  ['above', 30_000],
+  ['below', 0],
+])('finds each id among many segments, after many new ids %s theirs', async (_, start) => {
   const fs = new SimulatedFileSystem()
-  let wal = await open({ rotation: { maxEntries: 50 } }, fs)
-  const even = range(500, 1499).map(n => 2 * n)
+  let wal = await open({ rotation: { maxEntries: 10 } }, fs)
+  // The highest id is in neither the newest segment nor the last entry of its own.
+  const even = range(0, 999).map(n => 20_000 + 2 * ((n * 7) % 1000))
   await store(wal, rows(...even))
   await wal.close()
 
   wal = await open({}, fs)
-  expect(await store(wal, rows(...range(3000, 18_000)))).toEqual([15_001, 0])
-  expect(await store(wal, rows(...range(1000, 2999).toReversed()))).toEqual([1000, 1000])
+  expect(await store(wal, rows(...range(start, start + 8999)))).toEqual([9000, 0])
+  expect(await store(wal, rows(...range(20_000, 21_999).toReversed()))).toEqual([1000, 1000])
 })
 
 describe('appendTo()', () => {
