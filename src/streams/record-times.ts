@@ -46,7 +46,7 @@ export class RecordTimes {
 
   /** Judges a record whose id the log does not have. Returns undefined if it may be stored. */
   refusal(key: string, time: number): WalError | 'unloaded' | undefined {
-    if (time > this.#latestAllowed) this.#latestAllowed = Date.now() + MAX_AHEAD_MS
+    if (time > this.#latestAllowed) this.#latestAllowed = this.#log.writer.conditions.now() + MAX_AHEAD_MS
     if (time > this.#latestAllowed) return tooFarAhead(key, time)
 
     const forgotten = this.#forgottenUpTo()
@@ -56,10 +56,11 @@ export class RecordTimes {
 
   /** The value of NEWEST_RECORD that the entry of a new record must carry, or undefined if that stays the same. */
   raisedBy(time: number): number | undefined {
-    const { newestRecord } = this.#log.writer.conditions
+    const { conditions } = this.#log.writer
+    const { newestRecord } = conditions
     if (newestRecord !== undefined) return time > newestRecord ? time : undefined
     // Entries that were stored without a time can be as recent as now.
-    return this.#log.lastIndex > 0 ? Math.max(time, Date.now()) : time
+    return this.#log.lastIndex > 0 ? Math.max(time, conditions.now()) : time
   }
 
   #forgottenUpTo(): number | undefined {
@@ -72,7 +73,7 @@ export class RecordTimes {
     // The deleted entries have no times, but they were stored before the first one that is left.
     if (firstIndex <= this.#log.committedIndex) return this.#firstTimestamp(firstIndex)
     // A bound that moved with the clock would refuse every record of a live source.
-    if (conditions.newestRecord === undefined) admission.setNewestRecord(Date.now())
+    if (conditions.newestRecord === undefined) admission.setNewestRecord(conditions.now())
     return conditions.newestRecord
   }
 

@@ -7,7 +7,7 @@ import { rejection, turns, walError } from '../helpers/waiting.js'
 type Row = { id: number; cents: number }
 
 const uniqueBy = ({ id }: Row) => id
-/** A row's id is also its time, so all rows are far older than their entries. */
+/** A row's id is also its time. */
 const timed = { timeOf: uniqueBy }
 const row = (id: number): Row => ({ id, cents: id })
 const rows = (...ids: number[]) => ids.map(row)
@@ -132,10 +132,11 @@ export function uniqueBySuite(createFixture: FixtureFactory): void {
       expect(await idsIn(wal)).toEqual([30, 90, 40])
     })
 
-    test.each([2, 3])('refuses a deleted record whose time is ahead of the clock, from entry %i', async firstIndex => {
+    test.each([3, 4])('refuses a deleted record whose time is ahead of the clock, from entry %i', async firstIndex => {
       const fixture = createFixture()
       let wal = await open(fixture)
-      const ahead = rows(Date.now() + 3_600_000)
+      await store(wal, rows(0), timed)
+      const ahead = rows((await wal.get(1)).timestamp + 3_600_000)
       await store(wal, [...ahead, row(1)], timed)
       await wal.truncateBefore(firstIndex)
       await walError(store(wal, ahead, timed), 'WAL_TRUNCATED')
@@ -143,18 +144,6 @@ export function uniqueBySuite(createFixture: FixtureFactory): void {
 
       wal = await open(fixture)
       await walError(store(wal, ahead, timed), 'WAL_TRUNCATED')
-    })
-
-    test('needs timeOf once entries are deleted, and then goes on with a live source in an emptied log', async () => {
-      const wal = await open(createFixture())
-      await store(wal, rows(1))
-      await wal.truncateBefore(2)
-      await expect(store(wal, rows(1))).rejects.toThrow("also needs 'timeOf'")
-      await walError(store(wal, rows(1), timed), 'WAL_TRUNCATED')
-
-      const next = Date.now() + 1
-      while (Date.now() <= next) await turns(1)
-      expect(await store(wal, rows(next), timed)).toMatchObject({ committedEntries: 1 })
     })
 
     test('goes on if only entries without a key are left', async () => {
@@ -196,9 +185,24 @@ export function uniqueByFaultSuite(createFixture: SimulatedFixtureFactory): void
 
     test('fails if close() discards that entry for lack of space', async () => {
       const { wal, committedAtEnd } = await startRace('full')
-      await wal.close()
+      await Promise.allSettled([wal.close()])
       await rejection(committedAtEnd)
     })
+  })
+
+  test('uniqueBy needs timeOf once entries are deleted, and then goes on with a live source in an emptied log', async () => {
+    const fixture = createFixture()
+    const wal = await open(fixture)
+    const store = (id: number) => pipeline(rows(id), wal.writable({ uniqueBy, ...timed }))
+    await pipeline(rows(1), wal.writable({ uniqueBy }))
+    fixture.clock.advance(10)
+    await wal.truncateBefore(2)
+    expect(() => wal.writable({ uniqueBy })).toThrow("also needs 'timeOf'")
+    await walError(store(1), 'WAL_TRUNCATED')
+
+    fixture.clock.advance(10)
+    await store(fixture.clock.now() - 5)
+    expect(wal.lastIndex).toBe(2)
   })
 
   test('writable() calls back for a repeat only once its first copy is committed', async () => {

@@ -66,6 +66,8 @@ export interface AcceptedState {
   readonly newestRecord: number | undefined
   /** That sequence before the first entry. Undefined if the log has no such state. */
   readonly newestDeletedRecord: number | undefined
+  /** The time of the log's clock, in whole milliseconds. */
+  now(): number
   version(key: string): number
   /** The key's newest entry. Both numbers are 0 if it has none. */
   latest(key: string): { readonly index: number; readonly version: number }
