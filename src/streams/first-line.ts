@@ -1,5 +1,7 @@
 import type { Writable } from 'node:stream'
-import { systemClock } from '../util/clock.js'
+import type { Clock } from '../util/clock.js'
+
+type Timers = Pick<Clock, 'setTimer'>
 
 /** An input that stays open this long after its first line is a live source, whose readers must not wait for the second. */
 const MAX_HOLD_MS = 500
@@ -10,23 +12,26 @@ const MAX_HOLD_MS = 500
  * ends there.
  */
 export class FirstLine<Held> {
-  /** Called if the line has been held for too long. Must write to the splitter, which then releases it. */
-  onDue: (() => void) | undefined
   /** False once somebody needs the line before the end of the input. */
   mayHold = true
   #held: Held | undefined
+  #owner: { clock: Timers; onDue: () => void } | undefined
   #cancelTimer: (() => void) | undefined
+
+  /** Calls `onDue` if the line has been held for too long. It must write to the splitter, which then releases the line. */
+  limitHold(clock: Timers, onDue: () => void): void {
+    this.#owner = { clock, onDue }
+  }
 
   hold(line: Held): void {
     this.#held = line
-    if (this.onDue === undefined) return
-    this.#cancelTimer = systemClock.setTimer(() => this.releaseNow(), MAX_HOLD_MS, { keepAlive: true })
+    this.#cancelTimer = this.#owner?.clock.setTimer(() => this.releaseNow(), MAX_HOLD_MS, { keepAlive: true })
   }
 
   releaseNow(): void {
     if (this.#held === undefined) return
     this.stopHolding()
-    this.onDue?.()
+    this.#owner?.onDue()
   }
 
   stopHolding(): void {

@@ -75,7 +75,7 @@ it.each(['{"n":2}', '"two"', '[2]', 'true'])(
 )
 
 it.each([
-  ['json', '{"n":1}\r{"n":2}\r', 'not valid JSON'],
+  ['json', '{"n":1}\r{"n":2}\r', 'CR alone'],
   ['json', '1\n{"n":2}}', 'not valid JSON'],
   ['json', '1\n23', '--unterminated keep'],
   ['json', '[{"n":1},{"n":2}]', 'one entry'],

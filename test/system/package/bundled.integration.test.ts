@@ -42,11 +42,11 @@ it.each(['index.js', 'shared.js'])('starts %s with four more files, and without 
 })
 
 describe('tree shaking', () => {
-  // lines() also needs WalError, option validation and the checks of its pipeline.
+  // lines() also needs WalError, option validation, and the checks of its input and its pipeline.
   it.each([
     ['text', 3000],
     ['bytes', 3000],
-    ['lines', 17_000],
+    ['lines', 21_000],
   ])('bundles %s() in less than %i bytes', async (name, maxBytes) => {
     const { length } = await bundleWith(name)
     expect(length).toBeGreaterThan(300)
