@@ -73,7 +73,7 @@ export class UniqueBy {
     this.#rotateBy = rotateBy
     this.#stored = log.storedEntries?.()
     this.#fetched = this.#stored === undefined ? new FetchedEntries(log) : undefined
-    this.#fittingBytes = alwaysFittingBytes(log.sizeLimits)
+    this.#fittingBytes = alwaysFittingBytes(log.writer.builder.sizeLimits)
   }
 
   /** Returns an error if the record is at fault, and throws if the program or the log is. */
@@ -114,7 +114,11 @@ export class UniqueBy {
     const key = this.#idOf(record, entry)
     if (payload.length > this.#fittingBytes || entry?.headers !== undefined) {
       try {
-        assertBatchFits([{ ...entry, key, data: payload }], this.#times && NEWEST_RECORD, this.#log.sizeLimits)
+        assertBatchFits(
+          [{ ...entry, key, data: payload }],
+          this.#times && NEWEST_RECORD,
+          this.#log.writer.builder.sizeLimits,
+        )
       } catch (error) {
         return recordError(error)
       }

@@ -11,7 +11,8 @@ const done = { value: undefined, done: true }
 export function cursorSuite(openLog: OpenLog): void {
   async function openFilled(count: number) {
     const opened = await openLog({ encoding: text() })
-    if (count > 0) opened.log.acceptBatch(Array.from({ length: count }, (_, i) => ({ data: `${i + 1}` })))
+    if (count > 0)
+      opened.log.writer.admission.acceptBatch(Array.from({ length: count }, (_, i) => ({ data: `${i + 1}` })))
     await opened.log.committed(count)
     return opened
   }
@@ -43,7 +44,7 @@ export function cursorSuite(openLog: OpenLog): void {
     test('excludes entries committed after the call', async () => {
       const { log, close } = await openFilled(3)
       const cursor = replay(log)
-      await log.committed(log.accept('later'))
+      await log.committed(log.writer.admission.accept('later'))
       expect(await collectIndexes(cursor)).toEqual([1, 2, 3])
       await close()
     })
@@ -84,7 +85,7 @@ export function cursorSuite(openLog: OpenLog): void {
     test('fails with the index of an entry that cannot be decoded', async () => {
       const decode = (stored: Buffer) => JSON.parse(stored.toString().replace('bad', '"'))
       const { log, close } = await openLog<unknown, unknown>({ encoding: { ...json(), decode } })
-      for (const data of ['good', 'bad']) await log.committed(log.accept(data))
+      for (const data of ['good', 'bad']) await log.committed(log.writer.admission.accept(data))
       expect(await walError(collectIndexes(replay(log)), 'WAL_INVALID_ENTRY')).toMatchObject({ index: 2 })
       expect(await collectIndexes(replay(log, { to: 1 }))).toEqual([1])
       await close()
@@ -99,7 +100,8 @@ export function cursorSuite(openLog: OpenLog): void {
         const filter = ({ index }: { index: number }) => index !== bad || expect.unreachable('bad entry')
         return [tail(log, { to: 9, filter }), tail(log, { to: 9, filter }).chunks()].map(reader => ({ bad, reader }))
       })
-      for (let commit = 0; commit < 3; commit++) await log.committed(['a', 'b', 'c'].map(data => log.accept(data))[2]!)
+      for (let commit = 0; commit < 3; commit++)
+        await log.committed(['a', 'b', 'c'].map(data => log.writer.admission.accept(data))[2]!)
       for (const { bad, reader } of tails) {
         const seen: number[] = []
         async function read() {
@@ -118,7 +120,7 @@ export function cursorSuite(openLog: OpenLog): void {
         for await (const { index } of tail(log)) seen.push(index)
       })()
       await until(() => seen.length === 3)
-      await log.committed(log.accept('4'))
+      await log.committed(log.writer.admission.accept('4'))
       await until(() => seen.length === 4)
       await Promise.all([close(), reading])
       expect(seen).toEqual([1, 2, 3, 4])
@@ -155,10 +157,10 @@ export function cursorSuite(openLog: OpenLog): void {
       const { log, close } = await openFilled(0)
       const cursor = tail(log)
       const calls = Array.from({ length: 5 }, () => cursor.next())
-      for (let n = 1; n <= 3; n++) await log.committed(log.accept(`${n}`))
+      for (let n = 1; n <= 3; n++) await log.committed(log.writer.admission.accept(`${n}`))
       const first = await Promise.all(calls.slice(0, 3))
       const more = [...calls.slice(3), cursor.next()]
-      log.acceptBatch([{ data: '4' }, { data: '5' }, { data: '6' }])
+      log.writer.admission.acceptBatch([{ data: '4' }, { data: '5' }, { data: '6' }])
       const all = [...first, ...(await Promise.all(more))]
       expect(all.map(result => result.value?.data)).toEqual(['1', '2', '3', '4', '5', '6'])
       await close()
@@ -170,7 +172,7 @@ export function cursorSuite(openLog: OpenLog): void {
       const calls = [cursor.next(), cursor.next()]
       await turns()
       setDisk('broken')
-      log.accept('lost')
+      log.writer.admission.accept('lost')
       await walError(calls[0] as Promise<unknown>, 'WAL_FAILED')
       expect(await calls[1]).toEqual(done)
       expect(await cursor.next()).toEqual(done)
@@ -408,7 +410,7 @@ export function cursorSuite(openLog: OpenLog): void {
     const { log, close } = await openFilled(3)
     const reading = collectIndexes(tail(log))
     await turns()
-    for (let n = 4; n <= 100; n++) log.accept(`${n}`)
+    for (let n = 4; n <= 100; n++) log.writer.admission.accept(`${n}`)
     await close()
     expect(await reading).toEqual(upTo(100))
   })

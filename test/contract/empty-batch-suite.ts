@@ -9,7 +9,7 @@ const producer = (sequence: number) => ({ producer: { id: 'p', sequence } })
 const backendOf = (wal: Wal<string>) => internalsOf(wal)!.log as LogBackend<string, string>
 
 async function storedState(wal: Wal<string>) {
-  const lease = backendOf(wal).leaseProducer('p')
+  const lease = backendOf(wal).writer.conditions.lease('p')
   return lease.stored().finally(lease.release)
 }
 
@@ -53,7 +53,7 @@ export function emptyBatchSuite(createFixture: FixtureFactory): void {
       // The caller may now acknowledge its source, so the sequence must be committed.
       expect(await wal.lastSequence('p')).toBe(5n)
       await appended
-      const lease = backendOf(wal).leaseProducer('p')
+      const lease = backendOf(wal).writer.conditions.lease('p')
       await wal.appendBatch([], { ...producer(4), expectedLastIndex: 9, key: 'a', expectedVersion: 9 })
       await walError(wal.appendBatch([], producer(6)), 'WAL_PRODUCER_ACTIVE')
       lease.release()

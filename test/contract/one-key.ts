@@ -1,6 +1,7 @@
 import type { LogBackend } from '../../src/core/backend/log.js'
 import { internalsOf } from '../../src/core/internals.js'
 import type { EntryInput } from '../../src/core/types/entries.js'
+import { Admission } from '../../src/log/writing/admission.js'
 import type { SimulatedFixtureFactory } from '../helpers/log-fixture.js'
 
 const key = 'only'
@@ -20,12 +21,14 @@ export function underOneKey(createFixture: SimulatedFixtureFactory): SimulatedFi
 function withKey<W extends object>(wal: W): W {
   const log = internalsOf(wal)!.log as unknown as LogBackend<unknown>
   const original: LogBackend<unknown> = Object.getPrototypeOf(log)
+  const { admission } = log.writer
   const keyed = <D>(entries: readonly EntryInput<D>[]) => entries.map(entry => ({ ...entry, key }))
-  log.accept = (data, options) => original.accept.call(log, data, { ...options, key })
+  admission.accept = (data, options) => Admission.prototype.accept.call(admission, data, { ...options, key })
   log.append = (data, options) => original.append.call(log, data, { ...options, key })
-  log.acceptBatch = (entries, options) => original.acceptBatch.call(log, keyed(entries), options)
+  admission.acceptBatch = (entries, options) => Admission.prototype.acceptBatch.call(admission, keyed(entries), options)
   log.appendBatch = (entries, options) => original.appendBatch.call(log, keyed(entries), options)
-  log.acceptEncoded = (entries, options) => original.acceptEncoded.call(log, keyed(entries), options)
+  admission.acceptEncoded = (entries, options) =>
+    Admission.prototype.acceptEncoded.call(admission, keyed(entries), options)
   // Raw cursors are internal, and a key cursor opens them too. Without `from`, a key read requires the first version.
   log.cursor = (options = { live: false }) =>
     original.cursor.call(log, options.raw ? options : { ...options, from: options.from ?? 'start', key })

@@ -13,7 +13,7 @@ export function readableSuite(openLog: OpenLog): void {
   const count = 2000
   async function openFilled(entries = count) {
     const opened = await openLog({ encoding: text() })
-    opened.log.acceptBatch(Array.from({ length: entries }, (_, i) => ({ data: `${i + 1}` })))
+    opened.log.writer.admission.acceptBatch(Array.from({ length: entries }, (_, i) => ({ data: `${i + 1}` })))
     await opened.log.committed(entries)
     return opened
   }
@@ -41,7 +41,7 @@ export function readableSuite(openLog: OpenLog): void {
       const seen: Entry<string>[] = []
       stream.on('data', entry => seen.push(entry))
       await until(() => seen.length === 3)
-      await log.committed(log.accept('4'))
+      await log.committed(log.writer.admission.accept('4'))
       await until(() => seen.length === 4)
       const ended = once(stream, 'end')
       await close()
@@ -91,14 +91,14 @@ export function readableSuite(openLog: OpenLog): void {
       })
       await until(() => seen.length === 3)
       setDisk('broken')
-      log.accept('lost')
+      log.writer.admission.accept('lost')
       await walError(running, 'WAL_FAILED')
       await close()
     })
 
     test('fails with WAL_CLOSED if the log closes before a bounded stream ends', async () => {
       const { log, close } = await openLog({ encoding: text() })
-      for (let n = 0; n < 50; n++) await log.committed(log.accept('x'.repeat(20_000)))
+      for (let n = 0; n < 50; n++) await log.committed(log.writer.admission.accept('x'.repeat(20_000)))
       const stream = open(log, { live: false, chunkMaxBytes: 1000 })
       await once(stream, 'readable')
       await close()

@@ -38,7 +38,7 @@ export function streamInputSuite(openLog: OpenLog, writable = localWritable): vo
       const { log, create } = await setup()
       const stream = create()
       for (const data of ['a', 'b']) {
-        log.accept('other')
+        log.writer.admission.accept('other')
         stream.write(data)
       }
       expect([stream.committedEntries, stream.firstIndex, stream.lastIndex]).toEqual([0, undefined, undefined])
@@ -70,7 +70,7 @@ export function streamInputSuite(openLog: OpenLog, writable = localWritable): vo
       stream.write('a')
       stream.write('b')
       await truncateAfter(0)
-      await log.committed(log.acceptBatch([{ data: 'x' }, { data: 'y' }, { data: 'z' }]).lastIndex)
+      await log.committed(log.writer.admission.acceptBatch([{ data: 'x' }, { data: 'y' }, { data: 'z' }]).lastIndex)
       expect(await stream.settled()).toMatchObject({ committedEntries: 2, lastIndex: 2 })
     })
 
@@ -184,7 +184,7 @@ export function streamInputSuite(openLog: OpenLog, writable = localWritable): vo
     test('reports a version conflict only once the competing entry is committed', async () => {
       const { log, create, setDisk } = await setup()
       setDisk('held')
-      log.accept('a', { key: 'k' })
+      log.writer.admission.accept('a', { key: 'k' })
       const failed = once(create({ input: 'entry' }).end({ data: 'b', key: 'k', expectedVersion: 0 }), 'error')
       const early = await Promise.race([failed, turns(10)])
       setDisk('ok')
@@ -263,7 +263,7 @@ export function streamInputSuite(openLog: OpenLog, writable = localWritable): vo
       const stream = create(numbered)
       const inUse = expect.objectContaining({ code: 'WAL_PRODUCER_ACTIVE' })
       expect(() => create(numbered)).toThrow(inUse)
-      expect(() => log.accept('x', { producer: { id: 'p', sequence: 9 } })).toThrow(inUse)
+      expect(() => log.writer.admission.accept('x', { producer: { id: 'p', sequence: 9 } })).toThrow(inUse)
       await new Promise(resolve => stream.write('a', resolve))
       stream.destroy()
       await pipe([...'ab'], numbered)

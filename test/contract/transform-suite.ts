@@ -53,7 +53,7 @@ export function transformSuite(openLog: OpenLog): void {
       const [one, two]: [Entry<string>[], Entry<string>[]] = [[], []]
       const others = (async () => {
         for (let n = 0; n < 200; n++) {
-          log.accept(`other ${n}`)
+          log.writer.admission.accept(`other ${n}`)
           if (n % 3 === 0) await turns(1)
         }
       })()
@@ -75,7 +75,7 @@ export function transformSuite(openLog: OpenLog): void {
       stream.on('data', entry => out.push(entry))
       stream.write('a')
       await until(() => out.length === 1)
-      for (let n = 0; n < 500; n++) log.accept('other')
+      for (let n = 0; n < 500; n++) log.writer.admission.accept('other')
       await log.committed(501)
       stream.end('b')
       await once(stream, 'end')
@@ -191,7 +191,7 @@ export function transformSuite(openLog: OpenLog): void {
       const stream = transform(log)
       expect(await rejection(pipeline(Readable.from(words), stream, broken))).toMatchObject({ message: 'sink' })
       expect(stream.destroyed).toBe(true)
-      await log.committed(log.accept('after'))
+      await log.committed(log.writer.admission.accept('after'))
       await close()
     })
 
@@ -221,7 +221,7 @@ export function transformSuite(openLog: OpenLog): void {
 
     test('fails if its entries are truncated before it emits them', async () => {
       const { log, setDisk, truncateAfter, close } = await openLog({ encoding: text() })
-      await log.committed(log.accept('kept'))
+      await log.committed(log.writer.admission.accept('kept'))
       setDisk('held')
       const out: Entry<string>[] = []
       const running = pipeline(['a', 'b'], transform(log), collector(out))
@@ -231,7 +231,7 @@ export function transformSuite(openLog: OpenLog): void {
       setDisk('ok')
       await truncated
       expect(await failed).toMatchObject({ lost: 'after', firstIndex: 2 })
-      await log.committed(log.accept('not of the stream'))
+      await log.committed(log.writer.admission.accept('not of the stream'))
       expect(out).toEqual([])
       await close()
     })

@@ -6,9 +6,9 @@
 import type { EventEmitter } from 'node:events'
 import type { CorruptionRecord } from '../corruption.js'
 import type { WalError } from '../errors.js'
-import type { CompleteEntry, KeyIndex, ProducerLease, ProducerState } from '../keys.js'
+import type { CompleteEntry, KeyIndex } from '../keys.js'
 import type { LogStatus } from '../status.js'
-import type { Encoding, Entry, EntryInput, EntryOptions } from '../types/entries.js'
+import type { Encoding, Entry, EntryInput } from '../types/entries.js'
 import type { WalEvents } from '../types/events.js'
 import type {
   BackupReport,
@@ -19,7 +19,7 @@ import type {
   SegmentInfo,
   WalStats,
 } from '../types/reports.js'
-import type { AcceptBatchOptions, AcceptOptions, NumberedChunks, SizeLimits } from './admission.js'
+import type { AcceptBatchOptions, AcceptOptions } from './admission.js'
 import type { CursorOptions, LogCursor } from './cursor.js'
 import type { FindHold, LogRetention } from './holds.js'
 import type { ServedLog } from './served-log.js'
@@ -113,39 +113,11 @@ export interface LogSupport {
 
 export interface Log<T, In = T> extends LogReader<T> {
   readonly retention: LogRetention
-  readonly writer: LogControl
-  readonly sizeLimits: SizeLimits
-  /**
-   * Encodes, copies and queues one entry, and returns its index. Ignores `highWaterMark`. Has no effect if it throws
-   * WAL_CLOSED, WAL_FAILED, WAL_NO_SPACE, WAL_ENTRY_TOO_LARGE, WAL_INVALID_ENTRY or WAL_WRONG_EXPECTED_INDEX.
-   */
-  accept(data: In, options?: AcceptOptions): number
-  /** Like accept(), for an atomic batch. Also throws WAL_BATCH_TOO_LARGE. */
-  acceptBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): IndexRange
-  /** Encodes `data` into a new buffer without appending it. Throws WAL_INVALID_ENTRY or WAL_ENTRY_TOO_LARGE. */
-  encode(data: In, metadata?: EntryOptions): Uint8Array
-  /** Like acceptBatch(), for data returned by encode(). */
-  acceptEncoded(entries: readonly EntryInput<Uint8Array>[], options?: AcceptBatchOptions): IndexRange
-  /**
-   * Call this right after accepting an entry of a numbered producer. Accepts each payload as its next chunk, and returns its
-   * new state. Stops at backpressure, and before a payload that it would have to reject.
-   */
-  acceptNumbered(chunks: NumberedChunks): ProducerState
-  /** Whether the uncommitted bytes exceed `highWaterMark`, or a tail truncation is running. */
-  readonly isBacklogFull: boolean
-  /** Whether the backlog is full, or has many commits. */
-  readonly writableNeedDrain: boolean
-  /**
-   * Resolves when the caller may append again: backpressure has ended and the log is not paused.
-   * Rejects if the log fails or closes.
-   */
-  drained(signal?: AbortSignal): Promise<void>
+  readonly writer: LogControl<In>
   /** Resolves when all accepted entries are synced or, with `sync: 'never'`, committed. */
   settled(): Promise<void>
   /** Rejects with an error from accept(). A conflict or duplicate first waits for the competing entry to commit. */
   confirmRejection(error: unknown): Promise<never>
-  /** Reserves a producer id for one stream. Throws WAL_PRODUCER_ACTIVE. */
-  leaseProducer(id: string): ProducerLease
 }
 
 /** The backend of a WalBase. */
@@ -196,7 +168,7 @@ export interface StoredEntries {
 /** The backend of a Wal. Methods that `supports` excludes are never called. */
 export interface LogBackend<T, In = T> extends Log<T, In>, ReadableLog<T> {
   readonly retention: LogRetention
-  readonly writer: LogControl
+  readonly writer: LogControl<In>
   /** File logs only. */
   storedEntries?(): StoredEntries
   /** Like accept(), but resolves when the entry is committed. Never throws synchronously. */

@@ -1,12 +1,19 @@
 import type { WalError } from '../errors.js'
-import type { ProducerStates } from '../keys.js'
+import type { ProducerLease, ProducerState, ProducerStates } from '../keys.js'
 import type { Entry, EntryInput, EntryOptions } from '../types/entries.js'
 import type { IndexRange } from '../types/reports.js'
-import type { RotationValue } from './admission.js'
+import type { AcceptBatchOptions, AcceptOptions, NumberedChunks, RotationValue, SizeLimits } from './admission.js'
 
 /** The calls that go straight to the LogWriter, because they are the same on every backend. */
-export interface LogControl {
-  readonly admission: AdmissionControl
+export interface LogControl<In = unknown> {
+  readonly admission: AdmissionControl<In>
+  readonly backlog: {
+    /** Whether the uncommitted bytes exceed `highWaterMark`, or a tail truncation is running. */
+    readonly isFull: boolean
+    /** Whether the backlog is full, or has many commits. */
+    readonly needsDrain: boolean
+  }
+  readonly builder: { readonly sizeLimits: SizeLimits }
   readonly conditions: AcceptedState
   readonly accepted: AcceptedEntries
   /** The error that appends are rejected with while the log is paused. */
@@ -17,6 +24,11 @@ export interface LogControl {
   readonly removal: Promise<void> | undefined
   /** Set while calls that were made earlier have not reached the writer. See expectAppends(). */
   readonly expectedAppends: Promise<unknown> | undefined
+  /**
+   * Resolves when the caller may append again: backpressure has ended and the log is not paused.
+   * Rejects if the log fails or closes.
+   */
+  drained(signal?: AbortSignal): Promise<void>
   /** Throws what an append would, unless the log is open and not paused. */
   assertOpen(): void
   /** Announces calls that will append once `ready`, which must not reject, resolves. Until then, the log needs a drain. */
@@ -38,8 +50,24 @@ export interface LogControl {
   recordFacts(facts: number): Promise<void>
 }
 
-/** The calls of the writer's `Admission` that only single features need. */
-export interface AdmissionControl {
+/** The calls of the writer's `Admission`. */
+export interface AdmissionControl<In> {
+  /**
+   * Encodes, copies and queues one entry, and returns its index. Ignores `highWaterMark`. Has no effect if it throws
+   * WAL_CLOSED, WAL_FAILED, WAL_NO_SPACE, WAL_ENTRY_TOO_LARGE, WAL_INVALID_ENTRY or WAL_WRONG_EXPECTED_INDEX.
+   */
+  accept(data: In, options?: AcceptOptions): number
+  /** Like accept(), for an atomic batch. Also throws WAL_BATCH_TOO_LARGE. */
+  acceptBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): IndexRange
+  /** Encodes `data` into a new buffer without appending it. Throws WAL_INVALID_ENTRY or WAL_ENTRY_TOO_LARGE. */
+  encode(data: In, metadata?: EntryOptions): Uint8Array
+  /** Like acceptBatch(), for data returned by encode(). */
+  acceptEncoded(entries: readonly EntryInput<Uint8Array>[], options?: AcceptBatchOptions): IndexRange
+  /**
+   * Call this right after accepting an entry of a numbered producer. Accepts each payload as its next chunk, and returns its
+   * new state. Stops at backpressure, and before a payload that it would have to reject.
+   */
+  acceptNumbered(chunks: NumberedChunks): ProducerState
   /** Like accept(), for a key that latest() has just not found. `newestRecord` raises the producer NEWEST_RECORD. */
   acceptFirst(
     key: string,
@@ -68,6 +96,8 @@ export interface AcceptedState {
   readonly newestDeletedRecord: number | undefined
   /** The time of the log's clock, in whole milliseconds. */
   now(): number
+  /** Reserves a producer id for one stream. Throws WAL_PRODUCER_ACTIVE. */
+  lease(id: string): ProducerLease
   version(key: string): number
   /** The key's newest entry. Both numbers are 0 if it has none. */
   latest(key: string): { readonly index: number; readonly version: number }

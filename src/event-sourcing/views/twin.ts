@@ -98,7 +98,7 @@ export class Twin<T, State> {
     try {
       for (const entry of entries) this.#apply(entry)
       assertExpected(index, log.lastIndex)
-      return log.acceptEncoded(payloads.map(data => ({ data })))
+      return log.writer.admission.acceptEncoded(payloads.map(data => ({ data })))
     } catch (error) {
       this.discard()
       throw error

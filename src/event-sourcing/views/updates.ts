@@ -63,7 +63,7 @@ export class Updates<T, State> {
       checkArgument('update()', 'decide', decide, rules.function)
       if (this.#wait === undefined && this.#twin.catchUp()) return this.#decide(decide)
       // Calls would pile up while the log is paused. The first one may wait, because starting the view can free space.
-      if (this.#wait !== undefined) this.#log.acceptBatch([])
+      if (this.#wait !== undefined) this.#log.writer.admission.acceptBatch([])
     } catch (error) {
       return Promise.reject(error)
     }
@@ -154,7 +154,7 @@ export class Updates<T, State> {
     const { state, index } = this.#twin.copy
     let nothing: IndexRange
     try {
-      nothing = log.acceptBatch([]) // Throws if the log accepts no entries now.
+      nothing = log.writer.admission.acceptBatch([]) // Throws if the log accepts no entries now.
     } catch (error) {
       return Promise.reject(error)
     }

@@ -36,14 +36,14 @@ export function acceptBatch(
     expectedVersion: entry.expectedVersion,
     ...copyEntryOptions(entry),
   }))
-  const range = log.acceptEncoded(entries, { ...options, producer })
+  const range = log.writer.admission.acceptEncoded(entries, { ...options, producer })
   if (range.count > 0) return { range, committed: log.committed(range.lastIndex) }
   return { range, committed: producer && log.writer.conditions.producerCommitted(producer.id) }
 }
 
 /** Like acceptBatch(), for one entry without metadata. */
 export function acceptPlain(log: OwnedLog, data: Buffer): Accepted {
-  const range = log.acceptEncoded([{ data }], {})
+  const range = log.writer.admission.acceptEncoded([{ data }], {})
   return { range, committed: log.committed(range.lastIndex) }
 }
 
@@ -57,7 +57,7 @@ export function acceptNumbered(
   if (lease === undefined) checkArgument('a producer', 'id', id, keyRule)
   checkArgument('a producer', 'checksum', checksum, checksumRule)
   const producer = { id, sequence: checkSequence(BigInt(sequence)), checksum }
-  const range = log.acceptEncoded([{ data }], { producer, lease })
+  const range = log.writer.admission.acceptEncoded([{ data }], { producer, lease })
   return { range, committed: log.committed(range.lastIndex) }
 }
 

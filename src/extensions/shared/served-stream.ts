@@ -47,7 +47,7 @@ export class ServedStream {
   }
 
   lease(producer: string): ProducerLease {
-    const lease = this.#leases.get(producer) ?? this.#log.leaseProducer(producer)
+    const lease = this.#leases.get(producer) ?? this.#log.writer.conditions.lease(producer)
     this.#leases.set(producer, lease)
     return lease
   }
@@ -83,7 +83,7 @@ export class ServedStream {
       this.#held.shift()
     }
     const retry = () => this.#admitHeld()
-    if (this.#held.length > 0) waitForRoom(this.#log).then(retry, retry)
+    if (this.#held.length > 0) waitForRoom(this.#log.writer).then(retry, retry)
   }
 
   /** Stops at a chunk that is rejected or must wait. Adjacent chunks of one commit share an acknowledgement. */
@@ -109,7 +109,7 @@ export class ServedStream {
   /** A closed or failed log rejects the chunk instead. */
   get #mustWait(): boolean {
     const log = this.#log
-    return log.status === 'paused' || (log.status === 'open' && log.writableNeedDrain)
+    return log.status === 'paused' || (log.status === 'open' && log.writer.backlog.needsDrain)
   }
 
   /** Returns undefined if the chunk is rejected. */

@@ -54,7 +54,7 @@ describe.runIf(CAN_SHARE)('the producer id of a stream on a shared log is free a
     const { owner, owned, client } = await ownerAndClient()
     const log = internalsOf(owned)!.log as FileLog<never, unknown>
     const release = vi.fn()
-    vi.spyOn(log, 'leaseProducer').mockReturnValue({ stored: () => deferred<never>().promise, release })
+    vi.spyOn(log.writer.conditions, 'lease').mockReturnValue({ stored: () => deferred<never>().promise, release })
     const stream = client.writable({ producer })
     await client.producers()
 

@@ -121,7 +121,7 @@ test('only a few chunks are alive at once with many readers', async () => {
   }
   try {
     const following = Array.from({ length: READERS }, follow)
-    for (let n = 1; n <= ENTRIES; n++) log.accept(Buffer.alloc(256, n))
+    for (let n = 1; n <= ENTRIES; n++) log.writer.admission.accept(Buffer.alloc(256, n))
     await log.committed(ENTRIES)
     await Promise.all(following)
   } finally {
@@ -147,7 +147,7 @@ test('waiting cursors read a large write group from the tail cache', async () =>
   }
   const following = [follow(), follow()]
   await new Promise(resolve => setImmediate(resolve))
-  for (let n = 1; n <= ENTRIES; n++) log.accept(Buffer.alloc(1_055_000, n))
+  for (let n = 1; n <= ENTRIES; n++) log.writer.admission.accept(Buffer.alloc(1_055_000, n))
   await log.committed(ENTRIES)
   await Promise.all(following)
   expect(lagIndexes).toEqual([])

@@ -79,15 +79,17 @@ describe.each(['binary', 'ndjson'] as const)('a single entry in the %s format', 
 
   test('is stored or rejected by accept() and acceptEncoded() as by acceptBatch()', async () => {
     const routes: Route[] = [
-      (log, entry, options) => log.acceptBatch([entry], options).lastIndex,
-      (log, entry, options) => log.accept(entry.data, { ...entry, ...options }),
-      (log, entry, options) => log.acceptEncoded([{ ...entry, data: log.encode(entry.data) }], options).lastIndex,
+      (log, entry, options) => log.writer.admission.acceptBatch([entry], options).lastIndex,
+      (log, entry, options) => log.writer.admission.accept(entry.data, { ...entry, ...options }),
+      (log, entry, options) =>
+        log.writer.admission.acceptEncoded([{ ...entry, data: log.writer.admission.encode(entry.data) }], options)
+          .lastIndex,
     ]
     const property = fc.asyncProperty(fc.array(steps, { maxLength: 30, size: 'max' }), async steps => {
       const writes = routes.map(
         (route): Write<unknown[]> =>
           async (wal, log) => {
-            const leased = log.leaseProducer('leased')
+            const leased = log.writer.conditions.lease('leased')
             const results = []
             for (const { entry, invalid, expectedVersion, hasLease, endsCommit, ...conditions } of steps) {
               const lease = hasLease && conditions.producer?.id === 'leased' ? leased : undefined
@@ -132,7 +134,8 @@ test('a single entry takes the route for batches if it has an option that was ad
   const log = internalsOf(wal)!.log as unknown as Log<string>
   const addBatch = vi.spyOn(CommitBuilder.prototype, 'addBatch')
   onTestFinished(() => addBatch.mockRestore())
-  const accept = (options: object) => log.acceptEncoded([{ data: log.encode('a') }], options)
+  const accept = (options: object) =>
+    log.writer.admission.acceptEncoded([{ data: log.writer.admission.encode('a') }], options)
   accept({ producer: { id: 'p', sequence: 1 }, addedLater: undefined })
   expect(addBatch).not.toHaveBeenCalled()
   accept({ addedLater: false })
