@@ -41,6 +41,8 @@ export class Fold<T, State> {
   readonly #signal: AbortSignal
   readonly #cursor: LogCursor<T>
   readonly #budget = new TurnBudget(systemClock, TURN_BUDGET_MS)
+  /** Far cheaper to read than the signal. */
+  #isAborted = false
   #state: State
   #appliedIndex: number
   #deletionIndex: number
@@ -75,7 +77,10 @@ export class Fold<T, State> {
       // The state may keep or change a payload. Parsed JSON shares no memory, and is read faster without a copy.
       copy: jsonOutputOf(this.#log.encoding) === undefined,
     })
-    onAbort(signal, reason => this.#cursor.close(reason))
+    onAbort(signal, reason => {
+      this.#isAborted = true
+      this.#cursor.close(reason)
+    })
     this.#options = options
     this.#signal = signal
     this.#state = start.state
@@ -129,12 +134,15 @@ export class Fold<T, State> {
   }
 
   async #applyUpTo(goal: number): Promise<void> {
+    const entries = this.#unapplied
     const batchEnds = this.#batchEnds
     let nextEnd = 0
     let count = 0
-    for (const entry of this.#unapplied) {
+    // V8 does not remove an iterator from a loop that can await.
+    while (count < entries.length) {
+      const entry = entries[count]!
       if (entry.index > goal) break
-      this.#signal.throwIfAborted()
+      if (this.#isAborted) this.#signal.throwIfAborted()
       this.#isInBatch = true
       this.evolvingIndex = entry.index
       this.#state = applyEntry(this.#options, this.#state, entry)
@@ -146,10 +154,10 @@ export class Fold<T, State> {
 
       while (nextEnd < batchEnds.length && batchEnds[nextEnd]! < entry.index) nextEnd++
       if (batchEnds[nextEnd] === entry.index) this.#endBatch()
-      const pause = this.#budget.pause()
+      const pause = this.#budget.pauseAfterStep()
       if (pause) await pause
     }
-    this.#unapplied = this.#unapplied.slice(count)
+    this.#unapplied = entries.slice(count)
     this.#appliedIndex = Math.min(this.#readIndex, goal)
   }
 
