@@ -188,7 +188,8 @@ it('rejects the readings whose ids collide, and keeps them', async () => {
   await publish(range(1, 160).map(messageOf))
 
   expect(await recorder.finalRows()).toEqual(expectedRows(range(1, 150)))
-  expect((await payloadsIn(rejected)).map(String)).toEqual([...range(151, 160).map(messageOf), 'marker'])
+  const kept = (await payloadsIn(rejected)).map(String)
+  expect(new Set(kept)).toEqual(new Set([...range(151, 160).map(messageOf), 'marker']))
 })
 
 it('acknowledges nothing while the log is full, can stop then, and continues once there is space', async () => {

@@ -195,6 +195,12 @@ describe.each(['data', 'lines'])('with a converting schema and input: %s', input
     await walError(store(wal, chunks({ id: 1, cents: '6' }), { input }), 'WAL_MISMATCH')
   })
 
+  it('refuses a repeat that leaves a stored value to a constant default', async () => {
+    const wal = await open({}, undefined, z.object({ id: z.int(), discount: z.number().default(0) }))
+    await store(wal, chunks({ id: 1, discount: 5 }), { input })
+    await walError(store(wal, chunks({ id: 1 }), { input }), 'WAL_MISMATCH')
+  })
+
   it('does not take a generated default for an id', async () => {
     const wal = await open({}, undefined, z.object({ id: z.string().default(randomUUID) }))
     await expect(store(wal, chunks({}), { input })).rejects.toThrow('uniqueBy() must return')
