@@ -71,8 +71,8 @@ export function differences(a: unknown, b: unknown): Path[] {
   function visit(a: unknown, b: unknown): void {
     if (a === b) return
     if (!isContainer(a) || !isContainer(b) || lengthOf(a) !== lengthOf(b)) {
-      if (!isObject(a) || !isObject(b) ? !Object.is(a, b) : !builtin('util').isDeepStrictEqual(a, b))
-        found.push([...path])
+      const isEqual = isObject(a) && isObject(b) ? builtin('util').isDeepStrictEqual(a, b) : Object.is(a, b)
+      if (!isEqual) found.push([...path])
       return
     }
     for (const key of Array.isArray(a) ? a.keys() : Object.keys({ ...a, ...b })) {
