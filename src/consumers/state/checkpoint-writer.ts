@@ -120,6 +120,22 @@ export class CheckpointWriter {
     })
   }
 
+  /**
+   * For a shared store. Resolves to the error with which a write would fail, if another process has changed the checkpoint.
+   * The cache can be wrong about that, for example after a lost acknowledgment, so a conditional write decides. Never rejects.
+   */
+  async findConflict(): Promise<unknown> {
+    // A reader that is still starting adopts the position of another process instead.
+    const hasStarted = () => this.#stored.position !== undefined && !this.#checkpoint.mayBeOutdated
+    await this.#queue.run(async () => {
+      if (this.#queue.hasEnded || !hasStarted()) return
+      this.#stored.refreshIfStale()
+      // #write() keeps the error.
+      if (this.#stored.isOutdated) await this.#write(this.#durablePosition(), true).catch(() => undefined)
+    })
+    return hasStarted() && isConflict(this.error) ? this.error : undefined
+  }
+
   /** Deletes the checkpoint from the store, and then from memory. */
   remove(): Promise<void> {
     return this.#queue.run(async () => {
@@ -195,11 +211,11 @@ export class CheckpointWriter {
     return progress && this.#durable.limit(progress, this.#stored.position, unstoredSeek.position)
   }
 
-  async #write(position: Position | undefined): Promise<void> {
+  async #write(position: Position | undefined, evenIfUnchanged = false): Promise<void> {
     const { failure, unstoredSeek: seek } = this.#checkpoint
     const { location } = this.#stored
     const hasMoved = position !== this.#stored.position
-    const hasChanged = hasMoved || failure !== this.#stored.record?.failure
+    const hasChanged = evenIfUnchanged || hasMoved || failure !== this.#stored.record?.failure
     // The change whose write has failed can have been withdrawn since.
     if (!hasChanged) this.error = undefined
     if (this.#queue.hasEnded || position === undefined || !hasChanged) return

@@ -259,8 +259,6 @@ export const SCENARIOS: Record<string, Scenario> = {
         await commands.rewind(majority, 'remote')
         isRestored = (await commands.run('restore', backup.directory, restored)).status === 0
         await onMinority
-        // As the seek advises. Its consumer notices a seek only at a checkpoint, and a log that is now full causes none.
-        await rig.hosts.restart(['h2'])
       })
       if (!isRestored) await commands.expect(0, 'restore', backup.directory, restored)
       demand('cat of the restored log', await commands.read(restored, backup.owed))
