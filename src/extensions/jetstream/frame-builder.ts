@@ -42,7 +42,8 @@ export class PendingFrames extends QueuedCommit {
   }
 
   /** Completes the frames for publishing after `previous`. Called again if the commit is resent after a pause. */
-  seal(previous: LogEnd, epochId: string, revision: number): { messages: Buffer[]; end: LogEnd } {
+  seal(previous: LogEnd, epochId: string, revision: number, subject: string): { messages: Buffer[]; end: LogEnd } {
+    const overheadBytes = MESSAGE_OVERHEAD_BYTES + Buffer.byteLength(subject)
     let end = previous
     const messages = this.frames.map((frame, part) => {
       const { count } = frame
@@ -51,7 +52,7 @@ export class PendingFrames extends QueuedCommit {
         nextIndex: firstIndex + count,
         lastTerm: frame.lastTerm,
         maxTimestamp: Math.max(end.maxTimestamp, frame.maxTimestamp),
-        offset: end.offset + frame.length + MESSAGE_OVERHEAD_BYTES,
+        offset: end.offset + frame.length + overheadBytes,
       }
       const hasMore = part < this.frames.length - 1
       return frame.seal({ kind: KIND_ENTRIES, part, hasMore, epochId, revision, firstIndex, count, ...end })

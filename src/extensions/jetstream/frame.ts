@@ -39,7 +39,7 @@ const VERSION = 1
 export const KIND_ENTRIES = 1
 export const KIND_CONTROL = 2
 
-/** Approximately what the server stores per message in addition to the frame. */
+/** Approximately what the server stores per message in addition to the frame and the subject. */
 export const MESSAGE_OVERHEAD_BYTES = 100
 
 /** The end of the log after some message. */
@@ -48,7 +48,7 @@ export interface LogEnd {
   readonly lastTerm: number
   /** No entry so far has a later timestamp. */
   readonly maxTimestamp: number
-  /** The size of all frames of entries so far, including MESSAGE_OVERHEAD_BYTES per message. */
+  /** The size of all frames of entries so far, including MESSAGE_OVERHEAD_BYTES and the subject per message. */
   readonly offset: number
 }
 
@@ -190,6 +190,7 @@ export class Frame implements FrameHeader {
     return this.#bytes.subarray(FRAME_HEADER_BYTES)
   }
 
+  /** The offset after the subject of this message, because a frame does not record whether `offset` includes one. */
   get startOffset(): number {
     return this.offset - this.length - MESSAGE_OVERHEAD_BYTES
   }

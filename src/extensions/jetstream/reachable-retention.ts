@@ -5,7 +5,7 @@ import { invalidOption } from '../../core/validate.js'
 
 type Retention = WalOptions['retention']
 
-/** Retention only estimates what the server stores with each message, and counts about a tenth too little for tiny entries. */
+/** Retention only estimates what the server stores with each message, and tolerates an excess of up to an eighth. */
 function highestLimit(capacity: number): number {
   return Math.floor((capacity * 8) / 9)
 }

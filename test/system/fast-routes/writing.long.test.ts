@@ -157,7 +157,7 @@ test('a single entry gives the same JetStream messages as a batch of one', () =>
       else builder.add(payload, entry, assignment)
     }
     const start = { nextIndex: 1, lastTerm: 0, maxTimestamp: 0, offset: 0 }
-    return commits.map(commit => commit.seal(start, '0'.repeat(16), 1).messages)
+    return commits.map(commit => commit.seal(start, '0'.repeat(16), 1, 'subject').messages)
   }
 
   const inputs = fc.array(entries, { maxLength: 40, size: 'max' })
