@@ -31,7 +31,8 @@ it('1,000 idle producers neither evict entries nor are written with every trunca
   const { outBytes } = connection.stats()
   for (const index of range(1042, 1061)) await wal.truncateBefore(index)
   expect(connection.stats().outBytes - outBytes).toBeLessThan(40_000)
-  expect([wal.firstIndex, wal.stats().usedBytes < 170_000]).toEqual([1061, true])
+  // 140 entries of about 1,220 bytes each. A snapshot of the producers would add far more than the rest.
+  expect([wal.firstIndex, wal.stats().usedBytes < 174_000]).toEqual([1061, true])
   expect(await (await openWriter(nats.nc, name)).producers()).toHaveLength(1000)
 })
 

@@ -39,7 +39,8 @@ it('stores the entries, the hold and the snapshot as the reference specifies', a
   const frame = lastFrame('log')
   expect(frame.toString('latin1', 0, 8)).toBe('WALF\x01\x01\0\0')
   expect(frame.toString('hex', 8, 16)).toBe(id)
-  expect([frame.readDoubleLE(16), frame.readDoubleLE(24), frame.readUInt32LE(32)]).toEqual([frame.length + 100, 1, 1])
+  const offset = frame.length + 100 + messages.find(({ subject }) => subject.includes('.log@'))!.subject.length
+  expect([frame.readDoubleLE(16), frame.readDoubleLE(24), frame.readUInt32LE(32)]).toEqual([offset, 1, 1])
   expect(frame.readUInt32LE(56)).toBe(crc32(frame.subarray(64)))
   expect(frame.readUInt32LE(60)).toBe((crc32(frame.subarray(0, 60)) ^ crc32(Buffer.from(control.logId, 'hex'))) >>> 0)
   expect([frame.readUInt32LE(64), frame.subarray(64 + 28).toString()]).toEqual([3, 'tea'])
