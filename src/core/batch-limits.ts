@@ -1,4 +1,5 @@
 /* The limits of a batch. They are checked while it is put together, so that a refusal costs no more than the limit. */
+import { assertMayFit, minHeaderBytes } from './entry-limit.js'
 import { SPLIT_ADVICE, WalError } from './errors.js'
 
 /**
@@ -21,13 +22,13 @@ export function assertBatchBytes(bytes: number, maxBatchBytes: number): void {
 }
 
 interface LimitedLog {
-  readonly sizeLimits: { readonly maxBatchBytes: number }
+  readonly sizeLimits: { readonly maxEntryBytes: number; readonly maxBatchBytes: number }
 }
 
-/** Adds up the payloads of a batch as they are encoded. The log checks again when it knows the size of the metadata. */
+/** Adds up the payloads and headers of a batch as it is encoded. The log checks again when it knows the exact size. */
 export class BatchSize {
   readonly #log: LimitedLog
-  #maxBytes: number | undefined
+  #limits: LimitedLog['sizeLimits'] | undefined
   #bytes = 0
   #isEmpty = true
 
@@ -35,15 +36,19 @@ export class BatchSize {
     this.#log = log
   }
 
-  /** Returns `payload`. Throws WAL_BATCH_TOO_LARGE if it does not fit, and then does not count it. */
-  add(payload: Uint8Array): Uint8Array {
+  /** Returns `payload`. Throws WAL_BATCH_TOO_LARGE or WAL_ENTRY_TOO_LARGE if it does not fit, and then does not count it. */
+  add(payload: Uint8Array, headers?: Readonly<Record<string, string>>): Uint8Array {
+    const bytes = payload.length + (headers ? minHeaderBytes(headers) : 0)
+    if (headers) assertMayFit(bytes, this.#sizeLimits.maxEntryBytes)
     // A batch of one entry is limited only by maxEntryBytes, like append().
-    if (!this.#isEmpty) {
-      this.#maxBytes ??= this.#log.sizeLimits.maxBatchBytes
-      assertBatchBytes(this.#bytes + payload.length, this.#maxBytes)
-    }
+    if (!this.#isEmpty) assertBatchBytes(this.#bytes + bytes, this.#sizeLimits.maxBatchBytes)
     this.#isEmpty = false
-    this.#bytes += payload.length
+    this.#bytes += bytes
     return payload
+  }
+
+  get #sizeLimits(): LimitedLog['sizeLimits'] {
+    this.#limits ??= this.#log.sizeLimits
+    return this.#limits
   }
 }

@@ -61,6 +61,7 @@ export class UniqueBy {
   readonly #stored: StoredEntries | undefined
   readonly #fetched: FetchedEntries | undefined
   readonly #fittingBytes: number
+  readonly #maxEntryBytes: number
   /** The record that waits for load(). The application's functions must not get it again. */
   #waiting: Candidate | undefined
   #hasCheckedLog = false
@@ -74,6 +75,7 @@ export class UniqueBy {
     this.#stored = log.storedEntries?.()
     this.#fetched = this.#stored === undefined ? new FetchedEntries(log) : undefined
     this.#fittingBytes = alwaysFittingBytes(log.writer.builder.sizeLimits)
+    this.#maxEntryBytes = log.writer.builder.sizeLimits.maxEntryBytes
   }
 
   /** Returns an error if the record is at fault, and throws if the program or the log is. */
@@ -104,7 +106,7 @@ export class UniqueBy {
     const conversions = data instanceof VerbatimLine ? 0 : conversionCount()
     let payload: Uint8Array
     try {
-      payload = encodeToScratch(this.#log.encoding, data as never)
+      payload = encodeToScratch(this.#log.encoding, data as never, this.#maxEntryBytes)
     } catch (error) {
       return recordError(error)
     }

@@ -78,8 +78,8 @@ export interface AdmissionControl<In> {
   ): number
   /** Queues a value of the producer NEWEST_RECORD without an entry. */
   setNewestRecord(time: number): void
-  /** The first step of acceptBatch(). It stops at the first entry that exceeds a size limit. */
-  encodeBatch(entries: readonly EntryInput<unknown>[]): Uint8Array[]
+  /** Like acceptEncoded() for a batch without metadata. It needs no object for each entry. */
+  acceptPayloads(payloads: readonly Uint8Array[]): IndexRange
   deleteProducer(id: string): Promise<void>
   /** Durably replaces all producers, after the entries accepted so far. Atomic only per producer. */
   replaceProducers(states: ProducerStates): Promise<void>
@@ -110,10 +110,11 @@ export interface AcceptedEntries {
   /** Passes on each entry that is accepted from now on. Returns an unsubscribe function. */
   listen(listener: AcceptedListener): () => void
   /**
-   * The entries that a batch without options gets if it is accepted next, and in this same call stack.
+   * The entries that a batch without options gets if it is accepted next, and in this same call stack. The result creates
+   * the one at an offset.
    * @throws If the storage cannot take that batch.
    */
-  preview(payloads: readonly Uint8Array[]): Entry<Buffer>[]
+  preview(payloads: readonly Uint8Array[]): (offset: number) => Entry<Buffer>
 }
 
 /** Both methods run inside the append, so they must not throw or call the program's code. */

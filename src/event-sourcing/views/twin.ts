@@ -1,6 +1,6 @@
 import { decodeData } from '../../codec/encodings/encoding.js'
 import type { Log } from '../../core/backend/log.js'
-import { assertBatchEntries } from '../../core/batch-limits.js'
+import { assertBatchEntries, BatchSize } from '../../core/batch-limits.js'
 import { isErased } from '../../core/erased.js'
 import type { Entry } from '../../core/types/entries.js'
 import type { IndexRange } from '../../core/types/reports.js'
@@ -13,6 +13,8 @@ import type { View } from './options.js'
 const MAX_COLLECTED_BYTES = 16 << 20
 /** About what an entry takes in memory, besides its payload. */
 const ENTRY_OVERHEAD_BYTES = 200
+/** The later entries of a batch are decoded one at a time, because a million at once could exhaust the heap. */
+const MAX_DECODED_AHEAD = 10_000
 /** The share of the time for which copies may block the event loop, after a first allowance. */
 const MAX_COPYING_SHARE = 0.25
 const COPYING_ALLOWANCE_MS = 200
@@ -90,15 +92,17 @@ export class Twin<T, State> {
 
     // Whatever the encoding or a limit refuses leaves the copy unchanged, so it must not cost another one.
     assertBatchEntries(values.length)
-    const payloads = log.writer.admission.encodeBatch(Array.from(values, data => ({ data })))
-    const entries = log.writer.accepted.preview(payloads).map(entry => this.#decode(entry))
+    const size = new BatchSize(log.writer.builder)
+    const payloads = Array.from(values, data => size.add(log.writer.admission.encode(data)))
+    const preview = log.writer.accepted.preview(payloads)
+    const decoded = payloads.slice(0, MAX_DECODED_AHEAD).map((_, i) => this.#decode(preview(i)))
     // The program's callbacks may have appended.
     assertExpected(index, log.lastIndex)
 
     try {
-      for (const entry of entries) this.#apply(entry)
+      for (let i = 0; i < payloads.length; i++) this.#apply(decoded[i] ?? this.#decode(preview(i)))
       assertExpected(index, log.lastIndex)
-      return log.writer.admission.acceptEncoded(payloads.map(data => ({ data })))
+      return log.writer.admission.acceptPayloads(payloads)
     } catch (error) {
       this.discard()
       throw error

@@ -85,7 +85,8 @@ export class Admission<In, Commit extends QueuedCommit> {
   encode(data: In, metadata?: EntryOptions): Uint8Array {
     // The bytes of a line stay valid until the stream's next write, and this log copies what it accepts at once.
     const payload = this.#encodeWith(data instanceof VerbatimLine ? encodeData : encodeOwned, data)
-    this.#writer.builder.assertEntryFits(payload, metadata && metadataBytes(metadata))
+    const { builder } = this.#writer
+    builder.assertEntryFits(payload, metadata && metadataBytes(metadata, builder.maxEntryBytes))
     return payload
   }
 
@@ -107,7 +108,7 @@ export class Admission<In, Commit extends QueuedCommit> {
   }
 
   acceptBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): IndexRange {
-    return this.#admitBatch(this.encodeBatch(entries), entries, options).range
+    return this.#admitBatch(this.#encodeBatch(entries), entries, options).range
   }
 
   acceptEncoded(entries: readonly EntryInput<Uint8Array>[], options: AcceptBatchOptions = {}): IndexRange {
@@ -122,6 +123,11 @@ export class Admission<In, Commit extends QueuedCommit> {
     }
     const payloads = entries.map(entry => entry.data)
     return this.#admitBatch(payloads, entries, options).range
+  }
+
+  acceptPayloads(payloads: readonly Uint8Array[]): IndexRange {
+    if (payloads.length === 1) return this.acceptEncoded([{ data: payloads[0]! }])
+    return this.#admitBatch(payloads, new Array<EntryOptions>(payloads.length).fill(NO_METADATA)).range
   }
 
   /**
@@ -174,7 +180,7 @@ export class Admission<In, Commit extends QueuedCommit> {
 
   appendBatch(entries: readonly EntryInput<In>[], options?: AcceptBatchOptions): Promise<IndexRange> {
     try {
-      const payloads = options?.[COMMAND]?.payloads ?? this.encodeBatch(entries)
+      const payloads = options?.[COMMAND]?.payloads ?? this.#encodeBatch(entries)
       const { commit, range: indexes } = this.#admitBatch(payloads, entries, options)
       const range =
         options?.key === undefined ? indexes : { ...indexes, version: this.#conditions.version(options.key) }
@@ -222,7 +228,7 @@ export class Admission<In, Commit extends QueuedCommit> {
 
   #encodeWith(encode: typeof encodeData, data: In): Uint8Array {
     try {
-      return encode(this.#encoding, data)
+      return encode(this.#encoding, data, this.#writer.builder.maxEntryBytes)
     } catch (error) {
       // V8 records ten frames, and encoders throw from so deep that the caller of append() would be missing.
       Error.captureStackTrace(error as Error, this.#encodeWith)
@@ -230,7 +236,7 @@ export class Admission<In, Commit extends QueuedCommit> {
     }
   }
 
-  encodeBatch(entries: readonly EntryInput<In>[]): Uint8Array[] {
+  #encodeBatch(entries: readonly EntryInput<In>[]): Uint8Array[] {
     this.#writer.assertAccepting()
     const payloads: Uint8Array[] = []
     const size = new BatchSize(this.#writer.builder)
