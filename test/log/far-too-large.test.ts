@@ -56,6 +56,11 @@ describe.each([
     expect(await wal.append('next')).toBe(1)
   })
 
+  it('refuses 2 GiB of data in a stream of plain values', async () => {
+    const wal = await openLog(json(), open)
+    await expect(pipeline([{ ROWS }], wal.writable())).rejects.toMatchObject(QUICK_REFUSAL)
+  })
+
   it('stops at maxBatchBytes if the headers of the entries fill the batch', async () => {
     const wal = await openLog(json(), open)
     const refused = wal.appendEntries(ROWS.slice(0, 100).map(value => ({ data: 1, headers: { value } })))
