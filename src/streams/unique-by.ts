@@ -14,6 +14,7 @@ import type { StreamInputOptions } from '../core/types/write-streams.js'
 import { invalidOption, show } from '../core/validate.js'
 import { isSameInput, isSameRecord } from './atomic-appender.js'
 import { FetchedEntries } from './fetched-entries.js'
+import { checkUniqueBy, needsTime } from './input.js'
 import { sourceValue } from './producer.js'
 import { recordError } from './record-error.js'
 import { RecordTimes } from './record-times.js'
@@ -34,14 +35,6 @@ interface Candidate {
   readonly converted: { readonly from: unknown } | undefined
   readonly time: number | undefined
   readonly rotationValue: RotationValue | undefined
-}
-
-/** Throws if `uniqueBy` cannot keep its promises on this log. */
-export function checkUniqueBy(call: string, log: WriterLog, { timeOf }: StreamInputOptions): void {
-  const { conditions } = log.writer
-  if (conditions.deletesConsumed) throw invalidOption(WITH_DELETE_CONSUMED)
-  if (timeOf === undefined && (log.hasRetention || conditions.firstIndex > 1)) throw invalidOption(NEEDS_TIME)
-  if (call === 'appendTo()' && log.storedEntries === undefined) throw invalidOption(CANNOT_WAIT)
 }
 
 /**
@@ -176,7 +169,7 @@ export class UniqueBy {
     const times = this.#times
     if (times === undefined) {
       // An entry without a time would hide from the streams that have one when it is deleted.
-      if (conditions.firstIndex > 1 || conditions.newestRecord !== undefined) throw invalidOption(NEEDS_TIME)
+      if (conditions.firstIndex > 1 || conditions.newestRecord !== undefined) throw needsTime()
       return admission.acceptFirst(key, payload, entry, undefined, rotationValue)
     }
     return times.refusal(key, time!) ?? admission.acceptFirst(key, payload, entry, times.raisedBy(time!), rotationValue)
@@ -219,15 +212,6 @@ export class UniqueBy {
 
 const WITHOUT_IDS =
   "The entries of this log have no ids, so 'uniqueBy' would store their records again. Nothing was appended. Use a new log, and pipe the data of these entries into it first"
-
-const WITH_DELETE_CONSUMED =
-  "'uniqueBy' cannot be used with retention.deleteConsumed: the log could forget an id at once. Use only maxAgeMs or maxBytes"
-
-const NEEDS_TIME =
-  "This log deletes old entries and forgets their ids, or an earlier stream has prepared for that. So 'uniqueBy' also needs 'timeOf', which returns a time that is the same in each copy of a record, such as its field createdAt"
-
-const CANNOT_WAIT =
-  "appendTo() cannot use 'uniqueBy' on JetStream, because it cannot wait for a stored entry. Use transform() instead"
 
 const OWN_KEY =
   "With 'uniqueBy', the id is the key, so an entry cannot have another key, 'expectedVersion' or 'deletes'"
