@@ -395,7 +395,9 @@ export function writableSuite(openLog: OpenLog, writable = localWritable): void 
     setDisk('full')
     const stream = writable(log) as ReturnType<typeof writable> & AsyncDisposable
     for (const word of [...words, ...words]) stream.write(word)
-    await walError(Promise.resolve(stream[Symbol.asyncDispose]()), 'WAL_NO_SPACE')
+    // The owner of a shared log may still store what it has received.
+    const code = expect.toBeOneOf(['WAL_NO_SPACE', 'WAL_OUTCOME_UNKNOWN'])
+    await expect(stream[Symbol.asyncDispose]()).rejects.toMatchObject({ code })
     setDisk('ok')
     await close()
   })
