@@ -3,6 +3,7 @@
 import type { Problem } from '../core/types/reports.js'
 import { needsRepair } from '../extensions/admin/findings.js'
 import type { WalInspection } from '../extensions/admin/inspect.js'
+import { FULL_BELOW_BYTES } from '../extensions/admin/outside-health.js'
 import { absolutePath } from '../file-system/absolute-path.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { examineLog } from '../integrity/examine.js'
@@ -10,9 +11,6 @@ import type { HoldReport } from '../log/hold-advice.js'
 import { bytesText } from '../util/byte-size.js'
 import type { StoredLog } from './stored-log.js'
 import { plural } from './text.js'
-
-/** A write that fails for lack of space is taken back, so a full disk can have some bytes free. */
-const FULL_BELOW_BYTES = 1 << 20
 
 /** Returns `known`, and what would make a start of the writer fail. It names the reader that holds a full disk. */
 export async function withDirectoryProblems(
