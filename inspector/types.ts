@@ -1,6 +1,7 @@
 import type { RecoveryReport, WalStats, WriterInfo } from '../src/core/types/reports.js'
 import type { consumerReport } from '../src/extensions/admin/consumer-report.js'
 import type { Forecast } from '../src/extensions/inspector/forecast.js'
+import type { FullLog } from '../src/extensions/inspector/fullness.js'
 import type { Sample } from '../src/extensions/inspector/sampler.js'
 import type { SegmentReport } from '../src/extensions/inspector/state.js'
 import type { VerificationState } from '../src/extensions/inspector/verification.js'
@@ -26,7 +27,11 @@ export interface State {
   /** Set if no follower can read the log. Only `reasons`, `verification` and `segments` then describe it. */
   isUnreadable?: true
   mayHaveErased?: boolean
-  retention: { maxSegments?: number; maxBytes?: number; maxAgeMs?: number }
+  canTrim?: boolean
+  deletesConsumed?: boolean
+  full?: FullLog
+  /** Absent if it is unknown. */
+  retention?: { maxSegments?: number; maxBytes?: number; maxAgeMs?: number }
   verification: VerificationState
   firstIndex?: number
   lastIndex?: number

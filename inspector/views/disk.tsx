@@ -3,29 +3,33 @@ import { Facts } from '../components.jsx'
 import { formatBytes, formatCount, formatTime } from '../format.js'
 import { Plot } from '../plot.jsx'
 import type { State, ViewProps } from '../types.js'
+import { Holds } from './holds.jsx'
 
 export function Disk({ state, samples }: ViewProps) {
-  const { forecast, retention, segments = [], consumers = [] } = state
+  const { forecast, full, segments = [] } = state
   const rate = (value: number | undefined) =>
     value === undefined ? 'unknown' : `${formatBytes(value * 86_400)} per day`
   const oldest = segments.find(({ firstTimestamp }) => firstTimestamp !== undefined)?.firstTimestamp
   const usedBytes = state.stats?.usedBytes
   const savedBytes = segments.reduce((sum, { bytes, compressedBytes = bytes }) => sum + bytes - compressedBytes, 0)
-  const facts: [string, string][] = [
+  const facts: [string, string | undefined][] = [
     ['Log size', formatBytes(usedBytes && usedBytes - savedBytes)],
     ['Free disk space', formatBytes(state.freeBytes)],
     ['Oldest segment starts', formatTime(oldest)],
-    ['Recent write rate', rate(forecast?.recentRate)],
+    ['Recent write rate', isStopped(state) ? undefined : rate(forecast?.recentRate)],
     ['Average write rate', rate(forecast?.longRate)],
-    ['Retention', describeRetention(retention)],
+    ['Retention', describeRetention(state)],
     ['Estimated size limit', formatBytes(forecast?.limitBytes)],
-    ['Held for consumers', describeHolds(consumers)],
   ]
   return (
     <>
-      <p class={`notice ${isSoon(forecast?.fullInSeconds) ? 'bad' : ''}`} data-testid="forecast">
+      <p
+        class={`notice ${full || (!state.deletesConsumed && isSoon(forecast?.fullInSeconds)) ? 'bad' : ''}`}
+        data-testid="forecast"
+      >
         {describeForecast(state)}
       </p>
+      <Holds state={state} />
       <div class="grid">
         <section class="card">
           <h2>Disk usage</h2>
@@ -48,27 +52,35 @@ function isSoon(seconds: number | undefined): boolean {
   return seconds !== undefined && seconds < SOON_SECONDS
 }
 
-function describeForecast({ forecast, freeBytes }: State): string {
-  if (freeBytes === 0) return 'The disk is full.'
-  if (forecast?.fullInSeconds !== undefined)
-    return `At the current write rate, the disk will be full in ${formatDuration(forecast.fullInSeconds)}.`
+function isStopped({ writer }: State): boolean {
+  return writer?.state === 'closed' || writer?.state === 'crashed'
+}
+
+function describeForecast(state: State): string {
+  const { forecast, freeBytes, full, retention } = state
+  if (full !== undefined) return full.message
+  if (isStopped(state)) return 'No service is writing, so there is no forecast.'
   if (freeBytes === undefined) return 'Free disk space is unknown.'
+  if (retention === undefined) return "There is no forecast, because only the service knows the log's retention."
+  if (state.deletesConsumed) return 'The log deletes what its readers have processed, so its size depends on their lag.'
+  if (forecast?.fullInSeconds !== undefined) {
+    const rate = forecast.recentRate === undefined ? 'average' : 'recent'
+    return `At the ${rate} write rate, the disk will be full in ${formatDuration(forecast.fullInSeconds)}.`
+  }
+  if (retention.maxBytes !== undefined) return 'Retention limits the size of the log.'
   if (forecast?.limitBytes !== undefined)
-    return 'Retention limits the log size, unless a consumer or archive holds segments.'
+    return 'Retention limits the size of the log, unless a reader holds its segments.'
   return 'Not enough writes to forecast disk usage.'
 }
 
-function describeRetention({ maxBytes, maxSegments, maxAgeMs }: State['retention']): string {
+function describeRetention({ retention, deletesConsumed }: State): string {
+  if (retention === undefined) return 'unknown'
+  const { maxBytes, maxSegments, maxAgeMs } = retention
   const limits = [
     ...(maxBytes === undefined ? [] : [`at most ${formatBytes(maxBytes)}`]),
     ...(maxSegments === undefined ? [] : [`at most ${formatCount(maxSegments)} segments`]),
     ...(maxAgeMs === undefined ? [] : [`${formatDuration(maxAgeMs / 1000)} of history`]),
+    ...(deletesConsumed ? ['until processed'] : []),
   ]
-  return limits.length === 0 ? 'unknown' : limits.join(', ')
-}
-
-function describeHolds(consumers: NonNullable<State['consumers']>): string {
-  const holding = consumers.filter(({ heldBytes }) => heldBytes > 0)
-  if (holding.length === 0) return 'none'
-  return holding.map(({ name, heldBytes }) => `${formatBytes(heldBytes)} for ${name}`).join(', ')
+  return limits.length === 0 ? 'none' : limits.join(', ')
 }

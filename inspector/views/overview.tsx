@@ -28,6 +28,11 @@ export function Overview({ state, samples }: ViewProps) {
       {state.reasons.map(reason => (
         <Alert key={reason}>{reason}</Alert>
       ))}
+      {state.full && (
+        <a class="button" href="#disk">
+          Show what frees the log
+        </a>
+      )}
       <Facts
         layout="tiles"
         rows={[

@@ -23,7 +23,7 @@ const directory = join(scratch, 'orders')
 const retention = { maxBytes: 64 << 20 }
 const wal = await openWal(directory, { encoding: json(), segmentMaxBytes: 128 << 10, retention })
 for (let batch = 0; batch < 40; batch++) await appendOrders(300)
-const inspector = inspectorFor(wal, { allowChanges: true, retention })
+const inspector = inspectorFor(wal, { allowChanges: true })
 const server = createServer(inspector)
 await new Promise(resolve => server.listen(0, '127.0.0.1', resolve))
 const origin = `http://127.0.0.1:${server.address().port}`
@@ -52,7 +52,7 @@ try {
   await capture(page, 'dark', 'entries')
   await page.setViewportSize({ width: 360, height: 760 })
   await capture(page, 'narrow', 'entries')
-  await capture(page, 'narrow-keys', 'keys')
+  for (const view of ['keys', 'consumers', 'disk']) await capture(page, `narrow-${view}`, view)
   await page.unrouteAll({ behavior: 'ignoreErrors' })
 } finally {
   await browser.close()

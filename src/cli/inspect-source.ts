@@ -1,6 +1,7 @@
 import { type FileHandle, open, stat } from 'node:fs/promises'
 import { resolve } from 'node:path'
 import { WalError } from '../core/errors.js'
+import { trimWal } from '../extensions/admin/trim.js'
 import { type InspectedLog, inspectedLog } from '../extensions/inspector/source.js'
 import type { UnreadableLog } from '../extensions/inspector/unreadable.js'
 import { nodeFileSystem } from '../file-system/node.js'
@@ -82,6 +83,7 @@ export class InspectSource {
     return {
       ...inspectedLog(reader, stored.askWriter?.bind(stored, reader)),
       change: async use => withClosing(await stored.openForCheckpoints(), use),
+      trim: this.#directory === undefined ? undefined : options => trimWal(stored.location, options),
     }
   }
 

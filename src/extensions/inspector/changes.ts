@@ -4,12 +4,12 @@ import { HttpError } from './http.js'
 import type { InspectorOptions } from './options.js'
 import type { InspectedLog } from './source.js'
 
-interface ChangeConfig {
+export interface ChangeConfig {
   log: InspectedLog
   options: InspectorOptions
 }
 
-const STOP_THE_SERVICE = 'Stop the service first. It has the log open, so its consumers cannot be changed from here.'
+const STOP_THE_SERVICE = 'Stop the service first. It has the log open, so nothing can be changed from here.'
 
 /** Why nothing can be changed, and the next step. Undefined if changes are allowed. */
 export function readOnlyReason({ isWriter, change }: InspectedLog, options: InspectorOptions): string | undefined {
@@ -20,19 +20,19 @@ export function readOnlyReason({ isWriter, change }: InspectedLog, options: Insp
   return `The inspector is read-only. To make changes, ${step}.`
 }
 
-/** Throws unless the inspector can change this consumer now. */
-export async function consumerToChange(
-  { log, options }: ChangeConfig,
-  name: string | null,
-): Promise<InspectedConsumer> {
+/** Throws unless the inspector can change the log now. */
+export async function assertCanChange({ log, options }: ChangeConfig): Promise<void> {
   const reason = readOnlyReason(log, options)
   if (reason !== undefined) throw new HttpError(403, reason)
-  const consumer = (await log.consumers()).find(candidate => candidate.name === name)
-  if (consumer === undefined) throw new HttpError(404, `There is no consumer '${name ?? ''}'.`)
-
   const needsLock = !log.isWriter && log.fs !== undefined
   if (needsLock && ['open', 'paused', 'failed'].includes((await log.writer()).state))
     throw new HttpError(409, STOP_THE_SERVICE)
+}
+
+export async function consumerToChange(config: ChangeConfig, name: string | null): Promise<InspectedConsumer> {
+  await assertCanChange(config)
+  const consumer = (await config.log.consumers()).find(candidate => candidate.name === name)
+  if (consumer === undefined) throw new HttpError(404, `There is no consumer '${name ?? ''}'.`)
   return consumer
 }
 
@@ -42,8 +42,12 @@ export async function changeConsumer<Result>(
   change: (wal: WalBase<unknown>, consumer: InspectedConsumer) => Promise<Result>,
 ): Promise<Result> {
   const consumer = await consumerToChange(config, name)
-  return config.log.change!(wal => change(wal, consumer)).catch(error => {
-    // The service can have started since the check, or run on another machine.
+  return explainLock(config.log.change!(wal => change(wal, consumer)))
+}
+
+/** The service can have started since the check, or run on another machine. */
+export function explainLock<Result>(changing: Promise<Result>): Promise<Result> {
+  return changing.catch(error => {
     throw error?.code === 'WAL_LOCKED' ? new HttpError(409, STOP_THE_SERVICE) : error
   })
 }

@@ -11,7 +11,7 @@ export interface Forecast {
   longRate: number | undefined
   /** Estimated size at which retention caps the log. Undefined without retention limits. */
   limitBytes: number | undefined
-  /** Undefined if the disk will not fill up, or if the rate or the free space is unknown. */
+  /** Undefined if the disk will not fill up, if nothing writes, or if the retention, the rate or the free space is unknown. */
   fullInSeconds: number | undefined
 }
 
@@ -21,10 +21,12 @@ interface ForecastInput {
   segments: readonly (SegmentInfo & { compressedBytes?: number | undefined })[]
   samples: readonly Sample[]
   freeBytes: number | undefined
+  /** Undefined if it is unknown. */
   retention: InspectorOptions['retention']
+  isWriting: boolean
 }
 
-export function forecastDiskUsage({ segments, samples, freeBytes, retention }: ForecastInput): Forecast {
+export function forecastDiskUsage({ segments, samples, freeBytes, retention, isWriting }: ForecastInput): Forecast {
   const usedBytes = segments.reduce((sum, { bytes, compressedBytes = bytes }) => sum + compressedBytes, 0)
   const uncompressedBytes = segments.reduce((sum, { bytes }) => sum + bytes, 0)
   const writeRate = sampledRate(samples)
@@ -32,11 +34,11 @@ export function forecastDiskUsage({ segments, samples, freeBytes, retention }: F
   const recentRate =
     writeRate && usedBytes < uncompressedBytes ? (writeRate * usedBytes) / uncompressedBytes : writeRate
   const longRate = historicalRate(segments, usedBytes)
-  const rate = recentRate || longRate
-  const limitBytes = retentionLimit(retention, { segments, usedBytes, rate })
+  const rate = recentRate ?? longRate
+  const limitBytes = retentionLimit(retention, { segments, usedBytes, rate: rate || longRate })
   const mayGrow = limitBytes === undefined ? Number.POSITIVE_INFINITY : Math.max(0, limitBytes - usedBytes)
-  const isBounded = freeBytes === undefined || mayGrow <= freeBytes
-  return { recentRate, longRate, limitBytes, fullInSeconds: isBounded || !rate ? undefined : freeBytes / rate }
+  const fills = retention !== undefined && isWriting && freeBytes !== undefined && mayGrow > freeBytes
+  return { recentRate, longRate, limitBytes, fullInSeconds: fills && rate ? freeBytes / rate : undefined }
 }
 
 function sampledRate(samples: readonly Sample[]): number | undefined {

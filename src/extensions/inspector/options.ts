@@ -9,7 +9,7 @@ export interface InspectorOptions {
    * `inspector.token`. Set to false only if a proxy or middleware authenticates requests.
    */
   token?: string | false | undefined
-  /** Allow seeking consumers. Requires a token. Default: false. */
+  /** Allow seeking and deleting consumers. Requires a token. Default: false. */
   allowChanges?: boolean | undefined
   /**
    * Allowed host names, without ports, in addition to `localhost`, `127.0.0.1` and `[::1]`. Requests for other hosts
@@ -23,7 +23,7 @@ export interface InspectorOptions {
   remote?: boolean | undefined
   /** Mount path, such as `/wal/`. Default: the framework's route, or `/` with node:http. */
   path?: string | undefined
-  /** The log's retention limits, used for the disk forecast. Default: none. */
+  /** The log's retention limits, for the disk forecast. Default: those of a writer. A follower has no forecast without them. */
   retention?: Pick<NonNullable<WalOptions['retention']>, 'maxSegments' | 'maxBytes' | 'maxAgeMs'> | undefined
 }
 

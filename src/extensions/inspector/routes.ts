@@ -5,6 +5,7 @@ import { FilterError } from '../admin/filter.js'
 import { findAsset } from './assets.js'
 import { changeConsumer, consumerToChange } from './changes.js'
 import { exportEntries, indexAt, listEntries, MAX_PAGE_ENTRIES, readEntry, readRows, searchEntries } from './entries.js'
+import { confirmTrim, deleteConsumer, listHolds, previewDeletion, previewTrim } from './freeing.js'
 import { HttpError, type HttpRequest, type HttpResponse, jsonResponse, textResponse } from './http.js'
 import { listKeys, previousPage } from './keys.js'
 import { isReadable, type Session } from './session.js'
@@ -45,6 +46,12 @@ const routes: Readonly<Record<string, Route>> = {
       const shown = { formerIndex: numberParam(query, 'formerIndex'), nextIndex: numberParam(query, 'nextIndex') }
       return seekConsumer(wal, consumer, targetParam(query), shown)
     }),
+  'GET api/holds': ({ log }) => listHolds(log),
+  'GET api/delete': (config, query) => previewDeletion(config, query.get('consumer') ?? ''),
+  'POST api/delete': (config, query) =>
+    deleteConsumer(config, query.get('consumer') ?? '', numberParam(query, 'firstIndex')),
+  'GET api/trim': (config, query) => previewTrim(config, numberParam(query, 'keepBytes')),
+  'POST api/trim': (config, query) => confirmTrim(config, numberParam(query, 'before')),
   'POST api/isolate': (config, query) => changeConsumer(config, query.get('consumer'), isolateFailure),
 }
 

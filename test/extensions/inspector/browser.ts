@@ -48,13 +48,17 @@ export async function createLog(): Promise<Wal<string>> {
 
 /** Opens `page`. Uncaught exceptions and Content Security Policy violations fail the test. */
 export async function visit(url: string): Promise<void> {
-  page = await browser.newPage({ timezoneId: 'America/St_Johns', permissions: ['clipboard-read', 'clipboard-write'] })
+  const opened = await browser.newPage({
+    timezoneId: 'America/St_Johns',
+    permissions: ['clipboard-read', 'clipboard-write'],
+  })
+  page = opened
   const errors: string[] = []
   page.on('pageerror', error => errors.push(String(error)))
   page.on('console', message => message.text().includes('Content Security Policy') && errors.push(message.text()))
   onTestFinished(async ({ task }) => {
-    if (task.result?.state === 'fail') console.log(page.url(), await page.getByRole('alert').allInnerTexts())
-    await page.close()
+    if (task.result?.state === 'fail') console.log(opened.url(), await opened.getByRole('alert').allInnerTexts())
+    await opened.close()
     expect(errors).toEqual([])
   })
   await page.goto(url)
@@ -95,8 +99,10 @@ export async function download(): Promise<{ name: string; lines: string[] }> {
 export async function inspectFromOutside(directory: string, view = 'consumers'): Promise<void> {
   assertBuildIsFresh()
   const child = spawn(process.execPath, [program, 'inspect', directory, '--allow-changes'])
-  onTestFinished(() => void child.kill())
-  const [url] = await Promise.race([once(child.stdout, 'data'), once(child, 'exit')])
+  const exited = once(child, 'exit')
+  // A disk cannot be unmounted while the command has files open.
+  onTestFinished(async () => void (await Promise.all([child.kill(), exited])))
+  const [url] = await Promise.race([once(child.stdout, 'data'), exited])
   expect(String(url)).toMatch(/^http/)
   await visit(String(url).trim())
   await openView(view)

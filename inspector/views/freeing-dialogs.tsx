@@ -1,0 +1,78 @@
+import { useState } from 'preact/hooks'
+import type { TrimReport } from '../../src/extensions/admin/trim.js'
+import type { Backlog } from '../../src/extensions/inspector/freeing.js'
+import { get, request } from '../api.js'
+import { formatBytes, formatCount, plural } from '../format.js'
+import type { State } from '../types.js'
+import { ChangeDialog, type Plan } from './change-dialog.jsx'
+
+const MIB = 1 << 20
+
+interface DialogProps {
+  state: State
+  onClose: () => void
+}
+
+export function DeleteDialog({ name, state, onClose }: DialogProps & { name: string }) {
+  const plan = async (): Promise<Plan> => {
+    const { firstIndex, lastIndex } = await get<Backlog>('delete', { consumer: name })
+    const backlog = plural(Math.max(0, lastIndex - firstIndex + 1), 'entry', 'entries')
+    return {
+      summary: `${name} will be deleted with ${backlog} unprocessed. The log can then delete the entries from ${formatCount(firstIndex)} on.`,
+      apply: () => request('POST', 'delete', { consumer: name, firstIndex }),
+    }
+  }
+  return (
+    <ChangeDialog
+      title={`Delete ${name}`}
+      confirmLabel="Confirm deletion"
+      writerState={state.writer?.state}
+      {...{ plan, onClose }}
+    >
+      <p>
+        Delete it only if it will never run again. If retention.holdForConsumers lists it, remove it there too, or it
+        holds the log again after the next start.
+      </p>
+    </ChangeDialog>
+  )
+}
+
+export function TrimDialog({ state, onClose }: DialogProps) {
+  const [input, setInput] = useState(String(Math.floor((state.stats?.usedBytes ?? 0) / 2 / MIB)))
+  const plan = async (): Promise<Plan> => {
+    const report = await get<TrimReport>('trim', { keepBytes: Math.floor(Number(input) * MIB) })
+    const { firstIndex, removedSegments, freedBytes, consumers } = report
+    const effect =
+      removedSegments === 0
+        ? 'No segment can be deleted.'
+        : `${plural(removedSegments, 'segment')} (${formatBytes(freedBytes)}) will be deleted, with all entries before ${formatCount(firstIndex)}.`
+    return {
+      summary: consumers.length === 0 ? effect : `${effect} The rest is held for ${consumers.join(', ')}.`,
+      apply: removedSegments === 0 ? undefined : () => request('POST', 'trim', { before: firstIndex }),
+    }
+  }
+  return (
+    <ChangeDialog
+      title="Delete old segments"
+      confirmLabel="Confirm deletion"
+      writerState={state.writer?.state}
+      {...{ input, plan, onClose }}
+    >
+      <p>
+        Held entries and the newest segment are kept. The others are gone for good, so take a backup first. Do not do
+        this if your program keeps snapshots outside the log.
+      </p>
+      <label>
+        MiB to keep{' '}
+        <input
+          required
+          type="number"
+          min="0"
+          step="any"
+          value={input}
+          onInput={event => setInput(event.currentTarget.value)}
+        />
+      </label>
+    </ChangeDialog>
+  )
+}

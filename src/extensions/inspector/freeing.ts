@@ -1,0 +1,69 @@
+// The changes that free a full log. Each has a preview, and is refused if it would do anything else.
+
+import { holdKind } from '../../core/hold-kind.js'
+import { internalsOf } from '../../core/internals.js'
+import type { WalBase } from '../../core/types/log.js'
+import { readHolds } from '../../file-log/stored-holds.js'
+import type { HoldReport } from '../../log/hold-advice.js'
+import type { TrimOptions, TrimReport } from '../admin/trim.js'
+import { assertCanChange, type ChangeConfig, explainLock } from './changes.js'
+import { HttpError } from './http.js'
+import type { InspectedLog } from './source.js'
+
+/** The entries that a consumer has not processed. */
+export interface Backlog {
+  firstIndex: number
+  lastIndex: number
+}
+
+const OUT_OF_DATE = 'The summary is out of date, so nothing was changed.'
+
+/** Undefined unless the log is stored in files. */
+export async function listHolds({ fs, reader }: InspectedLog): Promise<{ holds: HoldReport[] | undefined }> {
+  return { holds: fs && (await readHolds(fs, reader.directory)) }
+}
+
+export async function previewDeletion(config: ChangeConfig, name: string): Promise<Backlog> {
+  await assertCanChange(config)
+  const { log } = config
+  // A name in retention.holdForConsumers that has never run has only a hold.
+  const isNamed = (known: { name: string }) => known.name === name
+  const exists = (await log.consumers()).some(isNamed) || (await listHolds(log)).holds?.some(isNamed)
+  if (!exists || holdKind(name) === 'view') throw new HttpError(404, `There is no consumer '${name}'.`)
+  return backlogOf(log.reader, name)
+}
+
+export async function deleteConsumer(config: ChangeConfig, name: string, shownIndex: number): Promise<void> {
+  await previewDeletion(config, name)
+  await explainLock(
+    config.log.change!(async wal => {
+      const { firstIndex } = await backlogOf(wal, name)
+      if (firstIndex !== shownIndex)
+        throw new HttpError(409, `${OUT_OF_DATE} The next entry of '${name}' is now ${firstIndex}.`)
+      await wal.deleteConsumer(name)
+    }),
+  )
+}
+
+async function backlogOf(wal: WalBase<unknown>, name: string): Promise<Backlog> {
+  const stored = (await internalsOf(wal)!.consumers.storedPositions()).find(position => position.name === name)
+  return { firstIndex: Math.max((stored?.index ?? 0) + 1, wal.firstIndex), lastIndex: wal.committedIndex }
+}
+
+export function previewTrim(config: ChangeConfig, keepBytes: number): Promise<TrimReport> {
+  return trim(config, { keepBytes, dryRun: true })
+}
+
+/** `before` is the first index that the preview showed. */
+export async function confirmTrim(config: ChangeConfig, before: number): Promise<TrimReport> {
+  const { firstIndex } = await trim(config, { before, dryRun: true })
+  if (firstIndex !== before) throw new HttpError(409, `${OUT_OF_DATE} The log would start at entry ${firstIndex}.`)
+  return trim(config, { before })
+}
+
+async function trim(config: ChangeConfig, options: TrimOptions): Promise<TrimReport> {
+  await assertCanChange(config)
+  const { log } = config
+  if (log.trim === undefined) throw new HttpError(403, 'Only "walrus-wal inspect" on a directory can delete segments.')
+  return explainLock(log.trim(options))
+}
