@@ -6,7 +6,7 @@ import type { State } from '../types.js'
 /** Reading the holds can verify whole snapshots, so it is too slow for every poll. */
 const REFRESH_MS = 10_000
 
-/** `holds` is undefined while they load, and for a log that is not stored in files. */
+/** `holds` is undefined while they load, and for a follower on JetStream. */
 export function useHolds({ generation, firstIndex, writer, consumers = [] }: State) {
   const [result, setResult] = useState<{ holds?: HoldReport[]; error?: string }>({})
   const [reloads, setReloads] = useState(0)

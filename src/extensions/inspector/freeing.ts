@@ -4,7 +4,7 @@ import { holdKind } from '../../core/hold-kind.js'
 import { internalsOf } from '../../core/internals.js'
 import type { WalBase } from '../../core/types/log.js'
 import { readHolds } from '../../file-log/stored-holds.js'
-import type { HoldReport } from '../../log/hold-advice.js'
+import { type HoldReport, reportHolds } from '../../log/hold-advice.js'
 import type { TrimOptions, TrimReport } from '../admin/trim.js'
 import { assertCanChange, type ChangeConfig, explainLock } from './changes.js'
 import { HttpError } from './http.js'
@@ -18,9 +18,12 @@ export interface Backlog {
 
 const OUT_OF_DATE = 'The summary is out of date, so nothing was changed.'
 
-/** Undefined unless the log is stored in files. */
+/** Undefined for a follower on JetStream. A writer also knows the readers that have stored nothing yet. */
 export async function listHolds({ fs, reader }: InspectedLog): Promise<{ holds: HoldReport[] | undefined }> {
-  return { holds: fs && (await readHolds(fs, reader.directory)) }
+  const own = internalsOf(reader)!.log.retention?.holds
+  if (own === undefined) return { holds: fs && (await readHolds(fs, reader.directory)) }
+  await own.refresh('trim')
+  return { holds: reportHolds(own.list('trim')) }
 }
 
 export async function previewDeletion(config: ChangeConfig, name: string): Promise<Backlog> {

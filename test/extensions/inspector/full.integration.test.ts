@@ -3,6 +3,7 @@ import { once } from 'node:events'
 import { statfsSync } from 'node:fs'
 import { expect, it, onTestFinished } from 'vitest'
 import { openWal, type Wal, type WalOptions } from '../../../src/index.js'
+import { scanLog } from '../../../src/rxjs.js'
 import { scratch } from '../../helpers/inspector.js'
 import { openWriter, startServer, uniqueName } from '../../helpers/jetstream/logs.js'
 import { Mount } from '../../helpers/kernel/fixtures.js'
@@ -124,6 +125,14 @@ it('refuses to delete a consumer that has moved since the summary', async () => 
   await click('Confirm deletion')
   await expectText(page.getByRole('dialog')).toContain('nothing was changed')
   expect(wal.consumers()).toMatchObject([{ name: 'mailer', checkpointIndex: 9 }])
+})
+
+it('names a view that has never run once, and as a view', async () => {
+  const wal = await fullLog(logDirectory(), capped(['total']))
+  scanLog(wal, 'total', { initial: () => 0, evolve: count => count + 1, revision: 1 })
+  await inspect(wal as never, 'disk')
+  await expectText('next-step').toContain("view 'total'")
+  expect(await page.locator('main').innerText()).not.toContain("consumer 'total'")
 })
 
 it('forecasts only while it knows the retention of a log that is being written', async () => {
