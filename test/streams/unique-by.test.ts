@@ -14,7 +14,7 @@ import { range } from '../helpers/log-fixture.js'
 import { closeAfterEach, type LogOptions, openLog } from '../helpers/open-log.js'
 import { CAN_SHARE } from '../helpers/platform.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
-import { walError } from '../helpers/waiting.js'
+import { until, walError } from '../helpers/waiting.js'
 
 type Row = { id: number; [field: string]: unknown }
 
@@ -212,6 +212,21 @@ describe.each(['data', 'lines'])('with a converting schema and input: %s', input
     expect(await store(wal, chunks({}, { id: 1 }), { input, onInvalid })).toEqual([1, 0])
     expect(onInvalid).toHaveBeenCalledOnce()
   })
+})
+
+it.each(['binary', 'ndjson'] as const)('skips a repeat of an entry that is being written as %s', async format => {
+  const fs = new SimulatedFileSystem()
+  const disk = new DiskSwitch(fs)
+  const wal = await open({ format }, fs)
+  disk.set('held')
+  const first = store(wal, rows(1, 2))
+  await until(() => disk.holdsWrite)
+
+  const second = wal.writable({ uniqueBy })
+  for (const row of rows(1, 2)) second.write(row)
+  disk.set('ok')
+  await Promise.all([first, finished(second.end())])
+  expect([wal.lastIndex, second.skippedChunks]).toEqual([2, 2])
 })
 
 it('starts no segment for a repeat with rotateBy', async () => {
