@@ -226,6 +226,7 @@ export function closeSuite(createFixture: SimulatedFixtureFactory): void {
         fixture.setDisk('full')
         const sink = wal.writable({ input: 'batch' })
         sink.write({ entries, producer: { id: 'source', sequence: 2 } })
+        void sink.settled() // Otherwise the commit lingers until the clock moves.
         await until(() => wal.status === 'paused')
 
         const closing = wal.close()
