@@ -2,6 +2,7 @@ import { once } from 'node:events'
 import { finished } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
 import { bytes } from '../../src/codec/encodings/encoding.js'
+import { sizes } from '../../src/core/tuning.js'
 import type { Wal } from '../../src/core/types/log.js'
 import type { File } from '../../src/extensions/testing/index.js'
 import {
@@ -225,8 +226,8 @@ export function closeSuite(createFixture: SimulatedFixtureFactory): void {
         await wal.append('stored', { producer: { id: 'source', sequence: 1 } })
         fixture.setDisk('full')
         const sink = wal.writable({ input: 'batch' })
+        fixture.clock.advance(sizes.lingerMs) // The commit of a stream would otherwise linger.
         sink.write({ entries, producer: { id: 'source', sequence: 2 } })
-        void sink.settled() // Otherwise the commit lingers until the clock moves.
         await until(() => wal.status === 'paused')
 
         const closing = wal.close()

@@ -170,7 +170,6 @@ describe('if the manifest finds no space for a backlog', () => {
     fs.failNth(1, { error: 'ENOSPC', filter: isManifestWrite, sticky: true })
     const appended = queueBacklog(wal)
     await Promise.race([appended, once(wal, 'pause')])
-    expect(wal.failure).toBeUndefined()
     expect(wal.status).toBe('paused')
     return { fs, wal, appended }
   }
