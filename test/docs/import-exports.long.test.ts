@@ -1,12 +1,11 @@
 // Runs the ingestion guide's import of CSV exports, with a minimal parser in place of csv-parse.
-import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
 import { range } from '../helpers/log-fixture.js'
 import { startProgram } from '../helpers/program.js'
-import { fromRoot } from '../helpers/project.js'
 import { replaceOnce } from '../helpers/replace.js'
-import { writeProgram } from '../helpers/samples/programs.js'
+import { sample, writeProgram } from '../helpers/samples/programs.js'
 
 const [DAYS, ROWS_PER_DAY] = [16, 300]
 
@@ -26,8 +25,8 @@ function exportOf(day: number): string {
 }
 
 it('keeps an exact total of overlapping exports in a bounded log, through kills and a rerun', async () => {
-  const [, sample] = /```js\n(.*?)```/s.exec(readFileSync(fromRoot('docs/guides/exactly-once-ingestion.md'), 'utf8'))!
-  const bounded = replaceOnce(replaceOnce(sample!, '64 * 2 ** 20', '2 ** 19'), 'const total =', KILL)
+  const code = sample('guides/exactly-once-ingestion.md', 'csv-parse')
+  const bounded = replaceOnce(replaceOnce(code, '64 * 2 ** 20', '2 ** 19'), 'const total =', KILL)
   const cwd = writeProgram(replaceOnce(bounded, "import { parse } from 'csv-parse'", PARSER))
   mkdirSync(join(cwd, 'exports'))
   for (const day of range(1, DAYS)) writeFileSync(join(cwd, `exports/${100 + day}.csv`), exportOf(day))
