@@ -1,9 +1,23 @@
-// To install from a git URL, npm clones the repository, runs `npm install` in the clone, and packs it without `prepack`.
-// This script builds dist/ at the end of that `npm install`.
-//
-// It is the `postprepare` script, and not the usual `prepare`. npm counts `prepare` as an install script of a tarball
-// too, and asks the user to approve it. Before npm 11, `npm pack --ignore-scripts` also runs `prepare`, which would delete
-// dist/ under the tests that run meanwhile.
+// The `prepare` script, which builds dist/ for an install from a Git URL. It is the only script that Yarn 1 and
+// `npm install -g` run in their clone. npm counts it as an install script of a tarball too, and asks the user to approve it,
+// so `prepack` removes it from package.json, and `postpack` puts it back.
+import { existsSync } from 'node:fs'
 
-// `npm ci` runs this too, but each script that needs dist/ builds it.
-if (process.env.npm_command !== 'ci') await import('./build.mjs')
+/** `prepack` builds for the last two. After `npm ci`, each script that needs dist/ builds it. */
+const NEEDS_NO_BUILD = ['ci', 'pack', 'publish']
+
+const NO_BUILD_TOOLS = `walrus-wal cannot be built here, because its development dependencies are not installed.
+Bun and "npm install -g" do not install them for a Git URL. Install a tarball instead:
+
+  git clone <URL> walrus-wal && cd walrus-wal && npm ci && npm pack
+
+Then pass the path of that .tgz file to your package manager.`
+
+if (!NEEDS_NO_BUILD.includes(process.env.npm_command)) {
+  if (existsSync('node_modules/rolldown')) {
+    await import('./build.mjs')
+  } else {
+    console.error(NO_BUILD_TOOLS)
+    process.exitCode = 1
+  }
+}

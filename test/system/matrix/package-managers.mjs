@@ -1,6 +1,7 @@
 // Installs the tarball with each package manager's default settings, and the last commit from its git URL. Then opens a
 // log without the flock command.
-import { mkdirSync } from 'node:fs'
+import { mkdirSync, symlinkSync } from 'node:fs'
+import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { Project, report, root, run } from './lib.mjs'
 
@@ -27,7 +28,7 @@ const PROGRAM = `
 /** What a package manager prints if it has run or skipped the script of a dependency. */
 const ABOUT_SCRIPTS = /script|postinstall|\bbuilds\b|must be built/i
 
-function check(name, install, { start = [node], variables } = {}) {
+function check(name, install, { start = [node], variables, isFromGit = false } = {}) {
   const cwd = project.path(name)
   mkdirSync(cwd)
   project.write(`${name}/package.json`, '{ "private": true }')
@@ -37,7 +38,7 @@ function check(name, install, { start = [node], variables } = {}) {
   const options = { cwd, env: { ...env, ...variables } }
 
   const installed = run(options, ...install)
-  if (installed.status !== 0 || ABOUT_SCRIPTS.test(installed.output))
+  if (installed.status !== 0 || (!isFromGit && ABOUT_SCRIPTS.test(installed.output)))
     return `exit code ${installed.status}\n${installed.output}`
   const started = run(options, ...start, 'main.mjs')
   return started.status === 0 && started.output.includes('WAL_LOCKED') ? undefined : started.output
@@ -45,12 +46,20 @@ function check(name, install, { start = [node], variables } = {}) {
 
 // Otherwise the programs would also find the packages of the outer project.
 project.removePackages('walrus-wal', '@koromix')
-const { tarball } = project
+// The project's own tarball is packed without scripts, so it still has `prepare`. A clone leaves this dist/ alone.
+const clone = project.path('clone')
+project.must('git', 'clone', '--quiet', root, clone)
+symlinkSync(join(root, 'node_modules'), join(clone, 'node_modules'))
+const tarball = project.path(project.must('npm', 'pack', '--silent', clone).split('\n').at(-1))
 const gitUrl = `git+${pathToFileURL(root)}`
 
 await report('package managers', [
   ['npm', () => check('npm', ['npm', 'install', '--no-audit', '--no-fund', tarball])],
-  ['npm from git', () => check('npm-git', ['npm', 'install', '--no-audit', '--no-fund', '--allow-git=root', gitUrl])],
+  [
+    'npm from git',
+    () =>
+      check('npm-git', ['npm', 'install', '--no-audit', '--no-fund', '--allow-git=root', gitUrl], { isFromGit: true }),
+  ],
   ['pnpm', () => check('pnpm', [project.bin('pnpm'), 'add', tarball, '--store-dir', project.path('store')])],
   ['Yarn 1', () => check('yarn1', [...yarn(1), 'add', `file:${tarball}`, '--cache-folder', project.path('cache')])],
   [

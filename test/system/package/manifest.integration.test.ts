@@ -6,6 +6,7 @@ import { workingDirectory } from '../../helpers/samples/run-examples.js'
 import { spawnSync } from '../../helpers/sync-process.js'
 
 const manifest = JSON.parse(readFileSync(fromRoot('package.json'), 'utf8'))
+const GIT_BUILD = 'scripts/build-for-git-install.mjs'
 
 describe('package.json', () => {
   it('exports only files that the build produces', () => {
@@ -19,9 +20,25 @@ describe('package.json', () => {
     expect(readFileSync(fromRoot('CHANGELOG.md'), 'utf8')).toContain(`\n## [${manifest.version}]\n`)
   })
 
-  it('has no script that npm counts as an install script of a tarball', () => {
-    for (const name of ['preinstall', 'install', 'postinstall', 'prepare'])
-      expect(manifest.scripts).not.toHaveProperty(name)
+  it('is packed without a script that npm counts as an install script, and is the same afterwards', () => {
+    const cwd = workingDirectory()
+    const text = `${JSON.stringify({ ...manifest, scripts: { ...manifest.scripts, build: 'node --version' } }, null, 2)}\n`
+    writeFileSync(join(cwd, 'package.json'), text)
+    cpSync(fromRoot(GIT_BUILD), join(cwd, GIT_BUILD))
+    expect(spawnSync('npm', ['pack'], { cwd }).status).toBe(0)
+
+    const tarball = `${manifest.name}-${manifest.version}.tgz`
+    const packed = spawnSync('tar', ['-xzOf', tarball, 'package/package.json'], { cwd, encoding: 'utf8' })
+    const { scripts } = JSON.parse(packed.stdout)
+    for (const name of ['preinstall', 'install', 'postinstall', 'prepare']) expect(scripts).not.toHaveProperty(name)
+    expect(readFileSync(join(cwd, 'package.json'), 'utf8')).toBe(text)
+  })
+
+  it('fails an install from Git that lacks the build tools, and names the step that works', () => {
+    const cwd = workingDirectory()
+    for (const file of ['package.json', GIT_BUILD]) cpSync(fromRoot(file), join(cwd, file))
+    const result = spawnSync('npm', ['run', 'prepare'], { cwd, encoding: 'utf8' })
+    expect(result).toMatchObject({ status: 1, stderr: expect.stringContaining('npm ci && npm pack') })
   })
 
   it('accepts only RxJS 7, because walrus-wal/rxjs cannot be imported with version 9', () => {
@@ -59,7 +76,6 @@ describe('package.json', () => {
   )
 
   it('has no install scripts', () => {
-    expect(Object.keys(manifest.scripts)).not.toContain('prepare')
     expect(Object.keys(manifest.scripts).filter(name => /install$/.test(name))).toEqual([])
   })
 })
