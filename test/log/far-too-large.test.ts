@@ -109,6 +109,7 @@ it.each([
   ['a field that the schema drops', json({ schema: z.object({ id: z.number() }) }), { id: 1, ROWS }],
   ['a field that toJSON() drops', json(), { ROWS, toJSON: () => 1 }],
   ['an inherited field', json(), Object.assign(Object.create({ __proto__: null, text: LONG.repeat(4) }), { id: 1 })],
+  ['a typed array that fits, with lossy', json({ lossy: true }), new Uint8Array(180_000)],
   ['a Map that lossy empties', json({ lossy: true }), new Map(ROWS.entries())],
   ['an object that structured() stores once', structured(), Array(2000).fill({ text: LONG })],
   ['a cycle in structured()', structured(), ring],
@@ -116,6 +117,12 @@ it.each([
 ] as [string, Encoding<never, unknown>, unknown][])('accepts %s', async (_, encoding, data) => {
   const wal = await openLog(encoding)
   expect(await wal.append(data)).toBe(1)
+})
+
+it('refuses a large typed array with lossy before JSON lists its keys', async () => {
+  const wal = await openLog(json({ lossy: true }))
+  // The size is that of the whole array, whereas a count of its elements would stop just above the limit.
+  await expect(wal.append({ samples: new Float32Array(2_000_000) })).rejects.toThrow(/at least 12000\d{3} bytes/)
 })
 
 it('reports a cycle of large objects as a cycle', async () => {
