@@ -1,15 +1,24 @@
+import { rmSync } from 'node:fs'
+import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
-import { expect, it, onTestFinished } from 'vitest'
+import { afterAll, expect, it, onTestFinished } from 'vitest'
+import { internalsOf } from '../../../src/core/internals.js'
 import { copyWal } from '../../../src/extensions/admin/index.js'
+import { backupFollower } from '../../../src/extensions/jetstream/backup.js'
+import { framesOf } from '../../../src/extensions/jetstream/inspect.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import type { Wal } from '../../../src/index.js'
+import { openWal, text, type Wal } from '../../../src/index.js'
 import { appendTo } from '../../../src/rxjs.js'
-import { openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
+import { openFollower, openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { openLog } from '../../helpers/open-log.js'
+import { tempDirectory } from '../../helpers/temp-directory.js'
 import { rejection, walError } from '../../helpers/waiting.js'
 
 const nats = oneServer()
+const root = tempDirectory('unique-by')
+afterAll(() => rmSync(root, { recursive: true }))
+
 const options = { uniqueBy: (text: string) => text, timeOf: (text: string) => Number(text) }
 const store = (wal: Wal<string>, ...texts: string[]) => pipeline(texts, wal.writable(options))
 
@@ -36,6 +45,28 @@ it('keeps the time of the deleted records in a copy to a file log', async () => 
   await walError(store(copy, '10'), 'WAL_TRUNCATED')
   await store(copy, '11', '30')
   expect(copy.lastIndex).toBe(3)
+})
+
+it.each([
+  ['in the past', 0],
+  ['ahead of the clock', Date.now() + 3_600_000],
+])('keeps the time of the deleted records in a backup, if it is %s', async (_, start) => {
+  const [deleted, kept, fresh] = [10, 30, 40].map(offset => String(start + offset)) as [string, string, string]
+  const name = uniqueName()
+  const wal = await openWriter(nats.nc, name)
+  await store(wal, deleted, kept)
+  await wal.truncateBefore(2)
+
+  const [ofWriter, ofFollower] = [join(root, `${name}-writer`), join(root, `${name}-follower`)]
+  await wal.backup(ofWriter)
+  const follower = await openFollower(nats.nc, name)
+  await backupFollower({ internals: internalsOf(follower)!, frames: framesOf(follower) }, ofFollower, {})
+  for (const directory of [ofWriter, ofFollower]) {
+    await using backup = await openWal(directory, { encoding: text() })
+    await walError(store(backup, deleted), 'WAL_TRUNCATED')
+    await store(backup, kept, fresh)
+    expect(backup.lastIndex).toBe(3)
+  }
 })
 
 it('refuses appendTo(), and a stream without timeOf on a log with retention, at the call', async () => {
