@@ -1,7 +1,9 @@
+import { waitForClock } from '../codec/encodings/generated.js'
 import type { LogControl } from '../core/backend/writer.js'
 import { refusedResult, refusePromise } from '../core/callbacks.js'
 import { WalError } from '../core/errors.js'
 import { show, toEpochMs } from '../core/validate.js'
+import { systemClock } from '../util/clock.js'
 
 /** One record from a clock that is years ahead would otherwise block the log, from the day on which it is deleted. */
 const MAX_AHEAD_MS = 86_400_000
@@ -12,6 +14,9 @@ interface TimedLog {
   readonly committedIndex: number
   readonly lastIndex: number
 }
+
+/** The logs in which a `timeOf` has returned the current time and proved to be steady. */
+const checkedLogs = new WeakSet<TimedLog>()
 
 /**
  * The option `timeOf`, which tells a new record from one whose id has left the log with its entry.
@@ -37,6 +42,24 @@ export class RecordTimes {
 
   /** An error is a fault of the program, so it must not reach `onInvalid`. */
   timeOf(record: unknown): number {
+    // The application reads the system's clock, even if the log has another one.
+    const startedAt = systemClock.now()
+    const time = this.#read(record)
+    if (time >= startedAt && time <= systemClock.now() && !checkedLogs.has(this.#log)) this.#assertSteady(record, time)
+    return time
+  }
+
+  /**
+   * A time from the clock would make each forgotten record look new. A fresh record can also have the current time, so
+   * only a second result proves the fault. The wait blocks, so a log that has passed is not checked again.
+   */
+  #assertSteady(record: unknown, time: number): void {
+    waitForClock()
+    if (this.#read(record) !== time) throw readsClock()
+    checkedLogs.add(this.#log)
+  }
+
+  #read(record: unknown): number {
     const timeOf = this.#timeOf
     const given = refusePromise('timeOf', timeOf(record as never))
     const time = typeof given === 'string' ? parseTime(given) : toEpochMs(given as number)
@@ -94,6 +117,12 @@ function parseTime(text: string): number {
   if (offset === undefined) return Date.parse(text.length > 10 ? `${text.replace(' ', 'T')}Z` : text)
   // PostgreSQL writes whole hours as +02.
   return Date.parse(`${text.replace(' ', 'T')}${offset.length === 3 ? ':00' : ''}`)
+}
+
+function readsClock(): Error {
+  return refusedResult(
+    'timeOf() returned the current time, so a repeat of a deleted record would count again. Return a time that is the same in each copy of a record, such as its field createdAt',
+  )
 }
 
 function tooFarAhead(key: string, time: number): WalError {

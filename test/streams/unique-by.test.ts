@@ -107,6 +107,27 @@ describe('timeOf', () => {
     await walError(store(await open(), rows(Date.now() + 2 * 86_400_000), timed), 'WAL_INVALID_ENTRY')
   })
 
+  it.each<[string, (row: Row) => unknown]>([
+    ['Date.now()', () => Date.now()],
+    ['an ISO string of now', () => new Date().toISOString()],
+    ['now for a missing field', row => row.time ?? new Date()],
+  ])('fails the stream if it returns %s', async (_, timeOf) => {
+    const wal = await open()
+    await expect(store(wal, rows(1), { timeOf, onInvalid() {} })).rejects.toThrow('returned the current time')
+    expect(wal.lastIndex).toBe(0)
+  })
+
+  it('accepts records that were created in this millisecond, and checks only one of them', async () => {
+    const now = vi.spyOn(Date, 'now').mockReturnValue(NOON)
+    onTestFinished(() => now.mockRestore())
+    const wal = await open()
+    const timeOf = vi.fn(() => NOON)
+    await store(wal, rows(1, 2), { timeOf })
+    await store(wal, rows(3), { timeOf })
+    expect(wal.lastIndex).toBe(3)
+    expect(timeOf).toHaveBeenCalledTimes(4)
+  })
+
   it('is needed by every stream once one has used it', async () => {
     const wal = await open()
     await store(wal, rows(1), timed)
