@@ -162,7 +162,8 @@ it('searches a full log in JetStream, names its reader, and frees it with a seek
   const name = uniqueName()
   const wal = await openWriter(nc, name, { retention: { maxBytes: 1 << 20, holdForConsumers: ['mailer'] } })
   const mailer = wal.consumer('mailer')
-  await mailer.checkpoint(await wal.append('ΚΩΣΤΑΣ'))
+  await mailer.checkpoint(await wal.append('processed'))
+  await wal.append('ΚΩΣΤΑΣ')
   await mailer.close()
   const paused = once(wal, 'pause')
   const append = () => wal.append('x'.repeat(ENTRY.length))
@@ -170,7 +171,7 @@ it('searches a full log in JetStream, names its reader, and frees it with a seek
 
   await inspectFromOutside(`nats://127.0.0.1:${server.port}/${name}`, 'entries')
   await enter('search', 'κως')
-  await expectText(row(1)).toContain('ΚΩΣΤΑΣ')
+  await expectText(row(2)).toContain('ΚΩΣΤΑΣ')
   await openView('disk')
   await expectText('forecast').toMatch(/^The log is full.*'mailer'/)
   await wal.close()
