@@ -6,12 +6,14 @@ import { attempt, copyOf, differences, FAILED, isContainer, isSameAt, type Path,
 /**
  * Whether `stored` and `sent` came from the same record. `given` is the record that became `sent`, and `rerun` returns what
  * the log would store for a record. A constant default must be equal, because the first record may have had another value.
+ * `clockFields` belongs to one encoding, and remembers what the wait for the clock has shown.
  */
 export function differOnlyInGenerated(
   stored: unknown,
   sent: unknown,
   given: unknown,
   rerun: (record: unknown) => unknown,
+  clockFields: Set<string>,
 ): boolean {
   const run = (record: unknown) => attempt(() => rerun(copyOf(record)))
   const source = aligned(given, sent)
@@ -46,9 +48,28 @@ export function differOnlyInGenerated(
     if (!paths.every(path => isSameAt(path, stored, withStored))) return false
   }
   if (steady.length === 0) return true
+
+  // A rerun of an import must not wait for each record.
+  const claim = JSON.stringify([steady, convertedFields(source, sent)])
+  if (clockFields.has(claim)) return true
   waitForClock()
   const later = run(given)
-  return later !== FAILED && steady.every(path => !isSameAt(path, sent, later))
+  if (later === FAILED || steady.some(path => isSameAt(path, sent, later))) return false
+  if (clockFields.size >= MAX_CLOCK_FIELDS) clockFields.clear()
+  if (claim.length <= MAX_CLAIM_LENGTH) clockFields.add(claim)
+  return true
+}
+
+/** Senders choose the names of unlisted fields, so these bound the memory. */
+const MAX_CLOCK_FIELDS = 100
+const MAX_CLAIM_LENGTH = 4096
+
+/** The given fields that the schema has dropped or changed. With other ones, it could take the time from the record. */
+function convertedFields(source: unknown, sent: unknown): unknown[] {
+  return differences(source, sent).map(path => {
+    const value = valueAt(source, path)
+    return [path, typeof value, Boolean(value)]
+  })
 }
 
 /** Copies `record`, with the values that `from` has at these paths. */
