@@ -1,4 +1,5 @@
 import type { OpenConsumer, ViewFailure, ViewHold } from '../core/internals.js'
+import { lacksDescriptor } from '../core/shortage.js'
 import { isClosing, isWorking } from '../core/status.js'
 import type { WalConsumer } from '../core/types/consumers.js'
 import { type ConsumerState, DEFAULT_STALL_TIMEOUT_MS } from './state/state.js'
@@ -27,6 +28,12 @@ export class ViewCheckpoint<T> implements ViewHold {
     const { progress, loadError } = this.#state.checkpoint
     // The next move replaces an unusable checkpoint, or reports why it cannot.
     return loadError === undefined ? progress?.index : Infinity
+  }
+
+  retryLoad(): void {
+    this.#state.position.retryLoad()
+    const { loadError } = this.#state.checkpoint
+    if (lacksDescriptor(loadError)) throw loadError
   }
 
   async move(position: string): Promise<void> {

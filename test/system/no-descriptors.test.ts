@@ -38,6 +38,54 @@ describe.each(['EMFILE', 'ENFILE'] as const)('during %s', error => {
     running.unsubscribe()
   })
 
+  describe('a view that starts', () => {
+    const counting = { initial: () => 0, evolve: (count: number) => count + 1 }
+
+    async function setUp() {
+      const fs = new SimulatedFileSystem()
+      const { logger, lines } = fakeLogger()
+      const wal = track(await openLog(fs, { logger }))
+      await wal.append('a')
+      const untilWaiting = () =>
+        expect.poll(() => lines.map(({ message }) => message)).toContain('view waits for a file descriptor')
+      return { fs, wal, untilWaiting }
+    }
+
+    test.each([
+      ['its snapshots', '/log/snapshots'],
+      ['its hold', '/log/consumers'],
+      ['the new file of its hold', '/log/consumers/.'],
+    ])('waits until it can open %s', async (_, below) => {
+      const { fs, wal, untilWaiting } = await setUp()
+      takeDescriptors(fs, below)
+      const view = scanLog(wal, 'count', counting)
+      const answers = Promise.all([view.update(() => ['b']), firstValueFrom(view)])
+      await Promise.race([answers, untilWaiting()])
+      fs.clearFaults()
+      await answers
+      expect(await firstValueFrom(view)).toBe(2)
+    })
+
+    test('is not taken for a lost view if scanLog() could not read its hold', async () => {
+      const { fs, wal } = await setUp()
+      await wal.append('b')
+      await wal.truncateBefore(2)
+      takeDescriptors(fs)
+      const view = scanLog(wal, 'count', { ...counting, from: 'start' })
+      fs.clearFaults()
+      expect(await firstValueFrom(view)).toBe(1)
+    })
+
+    test('stops waiting at close()', async () => {
+      const { fs, wal, untilWaiting } = await setUp()
+      takeDescriptors(fs, '/log/snapshots')
+      const outcome = firstValueFrom(scanLog(wal, 'count', counting)).catch(({ code }) => code)
+      await untilWaiting()
+      await wal.close()
+      expect(await outcome).toBe('WAL_CLOSED')
+    })
+  })
+
   test('a run goes on without a checkpoint, and stores it afterward', async () => {
     const fs = new SimulatedFileSystem()
     const clock = new ManualClock()

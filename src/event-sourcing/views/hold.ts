@@ -43,7 +43,8 @@ class FollowerHold<T, State> implements ViewHold {
     if (this.#view.moveHold !== undefined) internalsOf(this.#wal)!.consumers.recordProgress(this.name)
   }
 
-  // Without a checkpoint of its own, the view has no status to report.
+  // Without a checkpoint of its own, the view has nothing to load, and no status to report.
+  retryLoad(): void {}
   watch(): void {}
   unwatch(): void {}
   setRunning(): void {}

@@ -1,9 +1,11 @@
 import type { Subscriber } from 'rxjs'
 import { WalError } from '../../core/errors.js'
 import { internalsOf } from '../../core/internals.js'
+import { lacksDescriptor } from '../../core/shortage.js'
 import { isClosing } from '../../core/status.js'
 import type { WalBase } from '../../core/types/log.js'
 import { onAbort } from '../../util/abort.js'
+import { pauseOrAbort, systemClock } from '../../util/clock.js'
 import { succeeds } from '../../util/promises.js'
 import { nextTick, nextTurn } from '../../util/timers.js'
 import { Fold, type StateAt } from './fold.js'
@@ -11,6 +13,8 @@ import { LastSave, type LastSaveConfig } from './last-save.js'
 import type { View } from './options.js'
 import { SaveSchedule } from './save-schedule.js'
 import { closedError, type ViewStorage } from './storage.js'
+
+const DESCRIPTOR_RETRY_MS = 100
 
 /** Undefined withdraws the latest state, so that a new subscriber waits for the next one. */
 type Output<State> = Subscriber<StateAt<State> | undefined>
@@ -87,7 +91,7 @@ export class ScanRun<T, State> {
     const { isReplica } = this.#view
     if (isClosing(this.#wal)) throw closedError(this.#wal)
     if (!isReplica) this.#saves.attach()
-    const snapshot = await this.#storage.load()
+    const snapshot = await this.#withDescriptors(() => this.#storage.load())
 
     this.#stopped.signal.throwIfAborted()
     if (isClosing(this.#wal)) throw closedError(this.#wal) // It opens no more cursors.
@@ -99,7 +103,8 @@ export class ScanRun<T, State> {
     this.#stopped.signal.throwIfAborted()
     // Even a lone query saves its new entries, because a query is a program's only way to ask for a save.
     const mayPostpone = this.#view.mayStartUnsaved
-    if (!isReplica && !this.#storage.isSavedAt(first.index)) await this.#storage.save(first, { mayPostpone })
+    if (!isReplica && !this.#storage.isSavedAt(first.index))
+      await this.#withDescriptors(() => this.#storage.save(first, { mayPostpone }))
 
     this.#stopped.signal.throwIfAborted()
     void this.#storage.hold.setFailure(undefined)
@@ -115,6 +120,24 @@ export class ScanRun<T, State> {
       // Code that has awaited the last state resumes in a microtask, and must find that state unchanged.
       await new Promise(resolve => nextTick(resolve))
       this.#publish(await fold.catchUp())
+    }
+  }
+
+  /** Repeats a step of the start while it lacks a file descriptor. Each attempt leaves at most what a crash would. */
+  async #withDescriptors<Result>(step: () => Promise<Result>): Promise<Result> {
+    const { log, logger } = internalsOf(this.#wal)!
+    const { signal } = this.#stopped
+    for (let attempt = 1; ; attempt++) {
+      try {
+        return await step()
+      } catch (error) {
+        if (!lacksDescriptor(error) || log.failure !== undefined) throw error
+        if (attempt === 1)
+          logger?.warn({ log: log.name, view: this.#view.name, error }, 'view waits for a file descriptor')
+      }
+      signal.throwIfAborted()
+      await pauseOrAbort(systemClock, DESCRIPTOR_RETRY_MS, signal)
+      if (isClosing(this.#wal)) throw closedError(this.#wal)
     }
   }
 

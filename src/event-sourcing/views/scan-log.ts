@@ -55,6 +55,7 @@ export interface UpdatableView<State, In> extends Observable<State> {
  *   If that last save fails, it logs a warning. It deletes no entry.
  * - A full disk, EMFILE or ENFILE postpones the saves of a running view. With `retention` or `moveHold`, a view that has a snapshot also
  *   starts without saving, so only its hold tells which entries may be deleted.
+ * - During EMFILE or ENFILE, a view that starts waits for a file descriptor.
  * - Closing the log ends it like `observe()`: a view that is behind, or has not started, fails with `WAL_CLOSED`.
  *   During close(), a running view still answers. A subscription to a closed log completes without a state, so that
  *   `retry()` ends.

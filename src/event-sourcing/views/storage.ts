@@ -46,6 +46,7 @@ export class ViewStorage<T, State> {
 
   async load(): Promise<Start<State>> {
     const { history } = internalsOf(this.#wal)!
+    this.hold.retryLoad()
     const result = await this.#view.snapshots.loadNewest(this.#wal)
     const loaded = result.snapshot
     const startIndex = loaded?.index ?? this.#wal.firstIndex - 1
