@@ -28,6 +28,20 @@ describe('truncateBefore() with keepHeld', () => {
     }
   })
 
+  it("estimates what a follower's consumer holds, including the entries since its last poll", async () => {
+    const name = uniqueName()
+    const wal = await openWriter(nats.nc, name)
+    await fill(wal, 10)
+    const follower = await openFollower(nats.nc, name, { pollIntervalMs: 3_600_000 })
+    await follower.consumer('remote').checkpoint(5)
+    const heldBytes = () => follower.consumers()[0]!.heldBytes
+    const before = heldBytes()
+    await fill(wal, 10)
+    await follower.waitForCommit(20)
+    expect(before).toBeGreaterThan(0)
+    expect(heldBytes()).toBeGreaterThan(2 * before)
+  })
+
   it('is needed to pass a consumer that another process has only just stored', async () => {
     const name = uniqueName()
     const wal = await openWriter(nats.nc, name)
