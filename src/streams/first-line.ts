@@ -3,6 +3,9 @@ import type { Clock } from '../util/clock.js'
 
 type Timers = Pick<Clock, 'setTimer'>
 
+/** The method of lines() with which a write stream says that it takes arrays. */
+export const ACCEPT_ARRAY: unique symbol = Symbol('acceptArray')
+
 /** An input that stays open this long after its first line is a live source, whose readers must not wait for the second. */
 const MAX_HOLD_MS = 500
 
@@ -14,6 +17,8 @@ const MAX_HOLD_MS = 500
 export class FirstLine<Held> {
   /** False once somebody needs the line before the end of the input. */
   mayHold = true
+  /** True if the reader takes arrays, so that the line is valid even as the whole input. */
+  isRecord = false
   #held: Held | undefined
   #owner: { clock: Timers; onDue: () => void } | undefined
   #cancelTimer: (() => void) | undefined
@@ -36,6 +41,11 @@ export class FirstLine<Held> {
 
   stopHolding(): void {
     this.mayHold = false
+  }
+
+  acceptAsRecord(): void {
+    this.isRecord = true
+    this.stopHolding()
   }
 
   take(): Held | undefined {

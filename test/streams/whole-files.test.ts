@@ -81,6 +81,21 @@ describe('an input that is only an array of objects', () => {
     expect(wal.lastIndex).toBe(1)
   })
 
+  test.each([ARRAY, `${ARRAY}\n`])('is passed on by lines() to a stream of batches as %j', async file => {
+    await using wal = await openMemoryWal({ encoding: json() })
+    await pipeline([file], lines({ as: 'json' }), wal.writable({ input: 'batch' }))
+    await pipeline([file], lines({ as: 'json' }), wal.transform({ input: 'batch' }).resume())
+    await walError(pipeline([file], lines({ as: 'json' }), wal.writable()), 'WAL_INVALID_ENTRY')
+    expect((await wal.replay().toArray()).map(({ data }) => data)).toEqual([...ROWS, ...ROWS])
+  })
+
+  test('is passed on by lines() to a log whose schema accepts it', async () => {
+    await using wal = await openMemoryWal({ encoding: json({ schema: z.array(z.object({ n: z.number() })) }) })
+    await pipeline([ARRAY], lines({ as: 'json' }), wal.writable())
+    await pipeline([ARRAY], lines({ as: 'json' }), wal.atomicWritable({ idempotencyKey: 'a' }))
+    expect((await wal.replay().toArray()).map(({ data }) => data)).toEqual([ROWS, ROWS])
+  })
+
   test('is passed on by lines() and appendTo() if the source stays open or fails', async () => {
     await using wal = await openMemoryWal({ encoding: json() })
     const stage = lines({ as: 'json' })
