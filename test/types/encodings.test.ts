@@ -79,3 +79,9 @@ test('generic wrappers of json compile', () => {
   const inEnvelope = <T>(): Encoding<{ id: string; body: T }> => json<{ id: string; body: T }>()
   expectTypeOf([plain, inferred, withOptions, withSchema, withZod, withAnyZod, inEnvelope]).toBeArray()
 })
+
+test("gives a generic wrapper the schema's output type", () => {
+  const encodingOf = <S extends z.ZodType>(schema: S): Encoding<z.input<S>, z.output<S>> => json({ schema })
+  const encoding = encodingOf(z.object({ a: z.number().default(1) }))
+  expectTypeOf(encoding.decode).returns.toEqualTypeOf<{ a: number }>()
+})
