@@ -10,9 +10,9 @@ import { sample, writeProgram } from '../helpers/samples/programs.js'
 const [DAYS, ROWS_PER_DAY] = [16, 300]
 
 const PARSER = `
-  const parse = () => async function* (file) {
-    const [, ...lines] = (await file.toArray()).join('').split('\\n')
-    for (const [id, time, cents] of lines.map(line => line.split(','))) yield { id, time, cents }
+  const parse = file => {
+    const [, ...lines] = String(file).split('\\n')
+    return lines.map(line => line.split(',')).map(([id, time, cents]) => ({ id, time, cents }))
   }`
 const KILL = `
   wal.on('commit', ({ lastIndex }) => lastIndex >= Number(process.argv[3]) && process.kill(process.pid, 'SIGKILL'))
@@ -27,21 +27,26 @@ function exportOf(day: number): string {
 it('keeps an exact total of overlapping exports in a bounded log, through kills and a rerun', async () => {
   const code = sample('guides/exactly-once-ingestion.md', 'csv-parse')
   const bounded = replaceOnce(replaceOnce(code, '64 * 2 ** 20', '2 ** 19'), 'const total =', KILL)
-  const cwd = writeProgram(replaceOnce(bounded, "import { parse } from 'csv-parse'", PARSER))
+  const cwd = writeProgram(replaceOnce(bounded, "import { parse } from 'csv-parse/sync'", PARSER))
   mkdirSync(join(cwd, 'exports'))
-  for (const day of range(1, DAYS)) writeFileSync(join(cwd, `exports/${100 + day}.csv`), exportOf(day))
+  // The newest file comes first.
+  for (const day of range(1, DAYS)) writeFileSync(join(cwd, `exports/${200 - day}.csv`), exportOf(day))
 
   for (const killAt of ['700', '3500']) {
     const killed = startProgram(cwd, 'main.mjs', 'exports', killAt)
     await killed.ended
-    expect(killed.stdout, killed.stderr).not.toContain('116.csv')
+    expect(killed.stdout, killed.stderr).toBe('')
   }
 
   const count = DAYS * ROWS_PER_DAY
-  for (const isRerun of [false, true]) {
+  for (const run of ['the first complete run', 'a rerun']) {
     const program = startProgram(cwd, 'main.mjs', 'exports')
     expect(await program.ended, program.stderr).toBe(0)
-    expect(program.stdout).toContain(isRerun ? '101.csv: 0 new, 0 repeated, 300 too old' : '116.csv: 300 new')
-    expect(Number(program.stdout.trim().split('\n').at(-1))).toBe((count * (count + 1)) / 2)
+    expect(program.stdout, run).toContain(`${count} sales, ${(count * (count + 1)) / 2} cents`)
   }
+
+  writeFileSync(join(cwd, 'exports/late.csv'), 'id,time,cents\nlate,1970-01-01T00:00:00Z,5')
+  const withLateRow = startProgram(cwd, 'main.mjs', 'exports')
+  expect(await withLateRow.ended).toBe(1)
+  expect(withLateRow.stderr).toContain('The total lacks 1 rows')
 })
