@@ -160,6 +160,25 @@ it.each(Object.entries(callers))('%s ends the delay', async (_, call) => {
   expect(live.wal.committedIndex).toBeGreaterThanOrEqual(2)
 })
 
+it.each(['before', 'after'])('ends the delay if waitForProcessed() of a view starts %s the write', async when => {
+  const live = await liveStream()
+  const { wal, sink } = live
+  const counts: number[] = []
+  const running = countOf(wal).subscribe(count => counts.push(count))
+  await until(() => counts.at(-1) === 1)
+  await writeLingering(live)
+
+  if (when === 'after') sink.write('third')
+  const processed = wal.waitForProcessed('count', 3)
+  await turns(QUIET_TURNS)
+  if (when === 'before') sink.write('third')
+  await turns(QUIET_TURNS)
+  expect(wal.committedIndex).toBe(3)
+  await processed
+  await writeLingering(live)
+  running.unsubscribe()
+})
+
 it('ends the delay for backpressure', async () => {
   const { wal, sink } = await liveStream({ highWaterMark: 1000 })
   for (let i = 0; i < 50; i++) if (!sink.write('x'.repeat(100))) await once(sink, 'drain')
