@@ -108,6 +108,16 @@ export function holdsTableSuite(createFixture: FixtureFactory): void {
     expect(wal.firstIndex).toBe(2)
   })
 
+  test.each([undefined, true])(
+    'close() waits for the truncation of an event store, with keepHeld %s',
+    async keepHeld => {
+      const { fixture, neededFrom } = await logWith(READERS['aggregates()'])
+      const wal = await fixture.open()
+      await Promise.all([wal.truncateBefore(neededFrom, { keepHeld }), wal.close()])
+      expect((await fixture.open()).firstIndex).toBe(neededFrom)
+    },
+  )
+
   test('a log that has had retention refuses aggregates(), and opens with retention again', async () => {
     const { open } = createFixture()
     const service = await open({ retention: { maxAgeMs: 1e9 } })
