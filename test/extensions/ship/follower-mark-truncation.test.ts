@@ -1,7 +1,7 @@
 import { readdirSync, renameSync } from 'node:fs'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { shipperName } from '../../../src/core/hold-kind.js'
-import { trimWal } from '../../../src/extensions/admin/index.js'
+import { backupWal, trimWal } from '../../../src/extensions/admin/index.js'
 import { directoryStore, shipWal, verifyArchive } from '../../../src/extensions/ship/index.js'
 import { followWal, openWal, text, type Wal } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
@@ -77,6 +77,17 @@ describe('the mark of a separate shipper', () => {
     expect(message).toContain(
       'Only if a reader that is named here will never run again, remove it from retention.holdForConsumers, and then pass its name to deleteConsumer().',
     )
+  })
+
+  it('is left out of a backup', async () => {
+    const { directory, options } = await outbox()
+    const target = `${tempDirectory('backup')}/log`
+    await backupWal(directory, target)
+    expect(readdirSync(`${target}/consumers`).filter(file => file.startsWith('@shipping'))).toEqual([])
+    await using backup = await openWal(target, options)
+    await backup.deleteConsumer('api')
+    await backup.truncateBefore(5)
+    expect(backup.firstIndex).toBe(5)
   })
 
   it('is removed by deleteConsumer()', async () => {
