@@ -7,6 +7,8 @@ import { pauseOrAbort, systemClock } from '../util/clock.js'
 
 /** How long a call waits for holds to advance or to be stored. The wait needs a limit, because either can hang. */
 export const HOLD_PATIENCE_MS = 1000
+/** A separate shipper cannot be hurried. It sleeps for a second by default, and only then begins its upload. */
+const SEPARATE_SHIPPER_PATIENCE_MS = 3000
 const MAX_POLL_MS = 100
 
 /** How a backend reads the holds that it has stored. */
@@ -38,6 +40,10 @@ export function neededFrom(hold: RetentionHold): number {
 
 export function isRunning(hold: Pick<RetentionHold, 'kind' | 'isRunning'>): boolean {
   return hold.kind === 'running-shipper' || hold.isRunning?.() === true
+}
+
+function patienceFor({ kind }: RetentionHold): number {
+  return kind === 'separate-shipper' ? SEPARATE_SHIPPER_PATIENCE_MS : HOLD_PATIENCE_MS
 }
 
 /**
@@ -146,10 +152,11 @@ export class Holds implements HoldList {
    * processes take real time, whichever clock the log has.
    */
   async waitForRunning(behind: () => RetentionHold[]): Promise<void> {
-    const deadline = systemClock.monotonic() + HOLD_PATIENCE_MS
-    for (let delayMs = 1; systemClock.monotonic() < deadline; delayMs = Math.min(2 * delayMs, MAX_POLL_MS)) {
+    const startedAt = systemClock.monotonic()
+    for (let delayMs = 1; ; delayMs = Math.min(2 * delayMs, MAX_POLL_MS)) {
       const holds = behind()
       if (holds.length === 0 || !holds.every(hold => hold.isRemote || isRunning(hold))) return
+      if (systemClock.monotonic() - startedAt >= minimum(holds.map(patienceFor))) return
       await pauseOrAbort(systemClock, delayMs)
       if (holds.some(hold => hold.isRemote)) await this.refresh('truncateBefore')
     }
