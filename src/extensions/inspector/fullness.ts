@@ -49,7 +49,7 @@ export class Fullness {
       return { cause: 'disk', isStopped, message: `The disk is full. It has only ${bytesText(freeBytes)} free.` }
     if (!isStopped) return undefined
     const range = `${reader.firstIndex}-${reader.committedIndex}`
-    const wasPaused = state === 'crashed' ? await this.#diedPaused() : report?.status === 'paused'
+    const wasPaused = report?.status === 'paused' || (state === 'crashed' && (await this.#diedPaused()))
     if (wasPaused) this.#fullRange = range
     if (this.#fullRange !== range) return undefined
     const message =
@@ -57,7 +57,7 @@ export class Fullness {
     return { cause: 'limit', isStopped, message }
   }
 
-  /** The watermark gets the status at once, while a report can take a second, which a crash does not wait for. */
+  /** A process that is killed writes no last report, but the watermark gets the status within milliseconds. */
   async #diedPaused(): Promise<boolean> {
     const { fs, reader } = this.#log
     const watermark = fs && (await readWatermark(fs, reader.directory, internalsOf(reader)!.history.logId))

@@ -67,7 +67,7 @@ it('frees a capped log whose service has closed it, one hold after the other', a
   await expectText('state-audit').toBe('no checkpoint')
 
   await openView('disk')
-  await confirm('Delete audit', /^audit will be deleted with \d+ entries unprocessed/)
+  await confirm('Delete audit', /^audit will be deleted with \d+ entries unprocessed. It then no longer holds/)
   await expectText('next-step').toContain("held by consumer 'mailer', so")
   await confirm('Delete mailer', 'the entries from 2 on')
   await expectText('next-step').toContain('Start the service')
@@ -75,11 +75,16 @@ it('frees a capped log whose service has closed it, one hold after the other', a
   await expectText('health').toBe('No problem recorded')
 })
 
-it('explains a service that has crashed with WAL_NO_SPACE', async () => {
+it.each([
+  ['a timer', 'setInterval(append, 1)'],
+  ['an awaited append', 'for (;;) await append()'],
+  ['a handler that exits', 'for (;;) await append().catch(error => (console.error(error), process.exit(1)))'],
+])('explains a service that has crashed with WAL_NO_SPACE in %s', async (_, work) => {
   const directory = logDirectory()
   const service = `import { openWal } from 'walrus-wal'
     const wal = await openWal(${JSON.stringify(directory)}, ${JSON.stringify(capped(['audit']))})
-    setInterval(() => wal.append(Buffer.alloc(${ENTRY.length})), 1)`
+    const append = () => wal.append(Buffer.alloc(${ENTRY.length}))
+    ${work}`
   const child = spawn(process.execPath, ['--input-type=module', '-e', service])
   onTestFinished(() => void child.kill())
   const [errors] = await Promise.all([child.stderr.toArray(), once(child, 'exit')])
