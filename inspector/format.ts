@@ -1,5 +1,4 @@
 import { bytesText } from '../src/util/byte-size.js'
-import { escapeControls } from '../src/util/printable.js'
 import { preferences } from './preferences.js'
 
 export function formatBytes(bytes: number | undefined): string {
@@ -38,12 +37,6 @@ export function parseTime(text: string): number {
 /** Accepts an index as the page prints it, or without separators. */
 export function parseIndex(text: string): number | undefined {
   return /^(\d+|\d{1,3}(,\d{3})+)$/.test(text) ? Number(text.replaceAll(',', '')) : undefined
-}
-
-/** Makes control characters visible, and with quotes, the spaces at either end. */
-export function keyText(key: string): string {
-  const text = escapeControls(key)
-  return text === text.trim() ? text : `"${text}"`
 }
 
 export function spacedHex(digits: string): string {

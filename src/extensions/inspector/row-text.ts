@@ -9,6 +9,12 @@ export function rowText(text: string): string {
   return escapeControls(text.replace(/[ \t\r\n]+/g, ' '))
 }
 
+/** Quotes show the spaces at the ends of a key. */
+export function keyText(key: string): string {
+  const text = escapeControls(key)
+  return text === text.trim() ? text : `"${text}"`
+}
+
 /** A column shows a JSON string without its escapes. */
 export function withoutJsonEscapes(text: string): string {
   return text.replace(JSON_ESCAPE, sequence => JSON.parse(`"${sequence}"`))

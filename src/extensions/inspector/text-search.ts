@@ -1,6 +1,6 @@
 import type { Entry } from '../../core/types/entries.js'
 import { type PayloadEncoding, payloadText } from '../admin/payload.js'
-import { rowText, withoutJsonEscapes } from './row-text.js'
+import { keyText, rowText, withoutJsonEscapes } from './row-text.js'
 
 /** Accents, and what has no width. The marks of other blocks are kept, because they are vowels or change the letter. */
 const IGNORED = /[\u0300-\u036f]|\p{Default_Ignorable_Code_Point}/gu
@@ -14,7 +14,7 @@ export function textSearch(search: string, encoding: PayloadEncoding): (entry: E
   // Someone who enters only an ignored character is looking for just that.
   const isIn = (text: string) => (needle === '' ? text.includes(typed) : fold(rowText(text)).includes(needle))
   return entry => {
-    if (entry.key !== undefined && isIn(entry.key)) return true
+    if (entry.key !== undefined && (isIn(entry.key) || isIn(keyText(entry.key)))) return true
     if (entry.headers !== undefined && Object.values(entry.headers).some(isIn)) return true
     const text = payloadText(entry, encoding)?.text
     if (text === undefined) return hasBytes(entry.data, digits) || isIn(entry.data.toString())

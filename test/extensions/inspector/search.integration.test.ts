@@ -40,6 +40,21 @@ it('finds what a row shows in any script, and hex only at the start of a byte', 
   }
 })
 
+it('finds a key by the escapes and quotes that its row shows', async () => {
+  const { directory, remove } = scratch()
+  const wal = await openWal(directory)
+  onTestFinished(() => wal.close().finally(remove))
+  for (const key of ['order\t1', 'order-2 ']) await wal.append(Buffer.from('-'), { key })
+  await inspect(wal as never, 'entries')
+  const shownKeys = ['order\\t1', '"order-2 "']
+  for (const [i, shown] of shownKeys.entries()) await expectText(row(i + 1)).toContain(shown)
+  for (const [i, shown] of shownKeys.entries()) {
+    await enter('search', shown)
+    await expectText('selected').toBe(`Entry ${i + 1}`)
+    await expectText('range').toMatch(/^1 match, searched 2/)
+  }
+})
+
 it('goes on after 100,000 matches', async () => {
   const wal = await createLog()
   await inspect(wal, 'entries')
