@@ -1,3 +1,5 @@
+import { bisect } from '../../util/arrays.js'
+
 /** The history of the producer NEWEST_RECORD, as far as a key index has seen it. A JetStream stream stores no earlier states. */
 export class NewestRecords {
   /** Both ascend. */
@@ -22,12 +24,6 @@ export class NewestRecords {
   }
 
   #positionOf(index: number): number {
-    let [low, high] = [0, this.#indexes.length - 1]
-    while (low < high) {
-      const middle = (low + high + 1) >> 1
-      if (this.#indexes[middle]! <= index) low = middle
-      else high = middle - 1
-    }
-    return low
+    return Math.max(0, bisect(0, this.#indexes.length, at => this.#indexes[at]! > index) - 1)
   }
 }
