@@ -25,9 +25,9 @@ import { describeLoss, planViews } from './view-plan.js'
 const verifyRules = { ...archiveRules, full: rules.boolean, allowGapsTo: integerOf(0), onProgress: rules.function }
 
 /**
- * Checks that the retained objects are present and intact, that the newest state is complete, and that the archive has no gap. With `full`, it passes
- * only if a restore of that state would give an intact log and no `lostViews`. Changes nothing and is safe to run beside
- * a shipper.
+ * Checks that the retained objects are present and intact, that the newest state is complete, and that the archive has no
+ * gap. With `full`, it passes only if a restore of that state would give an intact log and no `lostViews`. Changes nothing
+ * and is safe to run beside a shipper.
  *
  * @throws `WAL_NOT_FOUND` if nothing was shipped, `WAL_CORRUPT` if no restore point is readable, `WAL_MISMATCH` for a
  * wrong key, `WAL_IO`
