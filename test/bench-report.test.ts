@@ -54,9 +54,12 @@ it('shows the best peer in the README, with the caveats of the run', () => {
   expect(notes).toMatch(/^Medians on Node.js 24,.*\n.*unreliable.*$/)
 })
 
-it('has one stored run, with only published workloads', () => {
+/** Newer than the stored run. `npm run bench -- --publish` measures them, and this list must then be emptied. */
+const NOT_MEASURED_YET = ['payments-bulk', 'payments-live']
+
+it('has one stored run, with every published workload and no other', () => {
   const names = storedRun().results.map(({ name }: { name: string }) => name)
-  expect(PUBLISHED).toEqual(expect.arrayContaining(names))
+  expect([...names, ...NOT_MEASURED_YET].toSorted()).toEqual(PUBLISHED.toSorted())
 })
 
 it('shows the stored run in the results and in the README', () => {
