@@ -74,7 +74,7 @@ export class RecordTimes {
 
     const forgotten = this.#forgottenUpTo()
     if (forgotten === undefined) return 'unloaded'
-    return time <= forgotten ? tooOld(key, forgotten) : undefined
+    return time <= forgotten ? tooOld(key, forgotten, this.#log.writer.conditions.firstIndex) : undefined
   }
 
   /** The value of NEWEST_RECORD that the entry of a new record must carry, or undefined if that stays the same. */
@@ -89,6 +89,7 @@ export class RecordTimes {
   #forgottenUpTo(): number | undefined {
     const { conditions, admission } = this.#log.writer
     const { firstIndex } = conditions
+    // A `startIndex` does not prove that nothing came before it, because a copy of a trimmed log has one too.
     if (firstIndex === 1) return -Infinity
     const deleted = conditions.newestDeletedRecord
     if (deleted !== undefined) return deleted
@@ -130,7 +131,7 @@ function tooFarAhead(key: string, time: number): WalError {
   return new WalError('WAL_INVALID_ENTRY', message, { key })
 }
 
-function tooOld(key: string, time: number): WalError {
-  const message = `Record ${show(key)} may be a repeat: the log has deleted records up to ${new Date(time).toISOString()}, and this one is no newer. It was not stored. Import the oldest records first, or keep entries for longer.`
+function tooOld(key: string, time: number, firstIndex: number): WalError {
+  const message = `Record ${show(key)} may be a repeat: the log starts at index ${firstIndex}, earlier entries may have had records up to ${new Date(time).toISOString()}, and this one is no newer. It was not stored. Import the oldest records first, or keep entries for longer. If the log is new, create it without 'startIndex'.`
   return new WalError('WAL_TRUNCATED', message, { key, lost: 'before' })
 }

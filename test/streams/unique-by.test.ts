@@ -184,6 +184,13 @@ describe('after entries are removed', () => {
     expect(await store(wal, rows(1, 2, 3), timed)).toEqual([3, 0])
   })
 
+  it('names startIndex when a new log refuses a record because of it', async () => {
+    const wal = await open({ startIndex: 100 })
+    expect(() => wal.writable({ uniqueBy })).toThrow('starts above index 1')
+    const { message } = await walError(store(wal, rows(1), timed), 'WAL_TRUNCATED')
+    expect(message).toMatch(/starts at index 100.*without 'startIndex'/)
+  })
+
   it('fails a stream that has skipped a record which truncateAfter() then removes', async () => {
     const wal = await open()
     await store(wal, rows(1, 2))
