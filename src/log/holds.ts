@@ -53,9 +53,18 @@ function patienceFor({ kind }: RetentionHold): number {
 export class Holds implements HoldList {
   readonly #config: HoldsConfig
   readonly #registered = new Set<RetentionHold>()
+  #isMarkedEventStore = false
 
   constructor(config: HoldsConfig) {
     this.#config = config
+  }
+
+  get isEventStore(): boolean {
+    return this.#isMarkedEventStore || hasFact(this.#config.log, IS_EVENT_STORE)
+  }
+
+  markEventStore(): void {
+    this.#isMarkedEventStore = true
   }
 
   add(hold: RetentionHold): void {
@@ -70,7 +79,7 @@ export class Holds implements HoldList {
   list(deleter: Deleter, liveIndex?: number): RetentionHold[] {
     const { log, retention } = this.#config
     const holds = this.#join()
-    if (hasFact(log, IS_EVENT_STORE)) holds.push(fixedHold('aggregates()', 'event-store', liveIndex ?? log.firstIndex))
+    if (this.isEventStore) holds.push(fixedHold('aggregates()', 'event-store', liveIndex ?? log.firstIndex))
     return holds.filter(({ kind }) => stops(kind, deleter) && (retention === undefined || holdsFor(retention, kind)))
   }
 

@@ -118,6 +118,14 @@ export function holdsTableSuite(createFixture: FixtureFactory): void {
     },
   )
 
+  test('truncateBefore() refuses live events in the same tick as the first aggregates()', async () => {
+    const wal = await createFixture().open()
+    for (const data of 'ab') await wal.append(data, { key: 'account' })
+    const counts = aggregates(wal, COUNT)
+    await expect(wal.truncateBefore(2)).rejects.toMatchObject({ code: 'WAL_UNSUPPORTED' })
+    expect((await counts.load('account')).state).toBe(2)
+  })
+
   test('a log that has had retention refuses aggregates(), and opens with retention again', async () => {
     const { open } = createFixture()
     const service = await open({ retention: { maxAgeMs: 1e9 } })

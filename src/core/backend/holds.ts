@@ -17,6 +17,9 @@ export interface LogRetention {
 
 /** What the calls of a log ask of `Holds`, which documents each member. */
 export interface HoldList {
+  readonly isEventStore: boolean
+  /** Holds the live events from now on. The log stores that fact only later, or not at all on a full disk. */
+  markEventStore(): void
   list(deleter: Deleter, liveIndex?: number): RetentionHold[]
   refresh(deleter: Deleter): Promise<void>
   refreshSync(): boolean
