@@ -18,7 +18,7 @@ export function DeleteDialog({ name, state, onClose }: DialogProps & { name: str
     const { firstIndex, lastIndex } = await get<Backlog>('delete', { consumer: name })
     const backlog = plural(Math.max(0, lastIndex - firstIndex + 1), 'entry', 'entries')
     return {
-      summary: `${name} will be deleted with ${backlog} unprocessed. It then no longer holds the entries from ${formatCount(firstIndex)} on.`,
+      summary: `${name} will be deleted with ${backlog} unprocessed. It then no longer holds the entries from ${formatCount(firstIndex)} on, including any that are appended after this summary.`,
       apply: () => request('POST', 'delete', { consumer: name, firstIndex }),
     }
   }

@@ -69,7 +69,7 @@ it('frees a capped log whose service has closed it, one hold after the other', a
   await openView('disk')
   await confirm('Delete audit', /^audit will be deleted with \d+ entries unprocessed. It then no longer holds/)
   await expectText('next-step').toContain("held by consumer 'mailer', so")
-  await confirm('Delete mailer', 'the entries from 2 on')
+  await confirm('Delete mailer', 'the entries from 2 on, including any that are appended after this summary')
   await expectText('next-step').toContain('Start the service')
   await expectRoom(directory, capped([]))
   await expectText('health').toBe('No problem recorded')
