@@ -153,8 +153,8 @@ export function transformSuite(openLog: OpenLog): void {
       await turns()
       expect([outcome, log.lastIndex]).toEqual(['none', 3])
       stream.destroy()
-      await turns()
-      expect(outcome).toBeFalsy()
+      await until(() => outcome !== 'none')
+      expect([outcome ?? undefined, log.committedIndex]).toEqual([undefined, 3])
       await close()
     })
 

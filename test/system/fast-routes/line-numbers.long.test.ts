@@ -77,7 +77,9 @@ function outcomesOf(input: string, options: object): string[] {
   return outcomes
 }
 
-test.each([{}, { lossy: true }, { repeatsName }, { repeatsName, lossy: true }])(
+const WITH_SCHEMA = { repeatsName, hasSchema: true, needsValues: true }
+
+test.each([{}, { lossy: true }, { needsValues: true }, WITH_SCHEMA, { ...WITH_SCHEMA, lossy: true }])(
   'an import accepts the same lines and gives the same errors as the parser alone: %o',
   options => {
     const property = fc.property(fc.array(line, { minLength: 1, maxLength: 5 }), lines => {
