@@ -96,7 +96,7 @@ describe('ship --once of a damaged log', () => {
     const log = () => fileContents().filter(([path]) => path.startsWith('log'))
     const before = log()
 
-    const { status, err } = await walrus('ship log archive --once')
+    const { status, err } = await walrus('ship log archive --once --no-hold')
     expect(status, err).toBe(0)
     expect(err).not.toContain('take-over')
     expect(log()).toEqual(before)
@@ -264,7 +264,7 @@ describe('ship --once of a damaged log', () => {
     zeroHeader(-1)
     const before = fileContents()
 
-    expect(await walrus('ship log archive --once')).toMatchObject({ status: 1 })
+    expect(await walrus('ship log archive --once --no-hold')).toMatchObject({ status: 1 })
     expect(fileContents()).toEqual(before)
   })
 
