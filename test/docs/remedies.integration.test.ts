@@ -169,7 +169,7 @@ it('recomputes a scanLog() view from a backup whose snapshot is older than the l
   await shell('npx walrus-wal trim sales --before 21; rm -r sales/snapshots/totals/*')
 
   expect(sectionOf('Undo a bad deploy')).toContain('Without an archive, restore a backup that has them')
-  const [restoreGood, replaceView, restoreHistory, takeOver] = commandsOf('Undo a bad deploy')
+  const [, restoreGood, replaceView, restoreHistory, takeOver] = commandsOf('Undo a bad deploy')
   const fromBackup = (commands: string) => commands.replace(/s3:\S+ (\w+) .*/, '/backups/sales-monday $1')
   await shell(fromBackup(restoreGood!))
   await expect(shell(replaceView!)).rejects.toMatchObject({ code: 3 })
