@@ -32,11 +32,15 @@ export interface Claim extends Acknowledged {
   processed: number
 }
 
-/** Restores the bucket of a claim, and compares the result with the claim. */
-export async function checkClaim(claim: Claim, { isPruned }: { isPruned: boolean }): Promise<void> {
-  const { by, bucket, entries, sequence = 0, checkpoint = 0, processed } = claim
-  expect((await verifyArchive(bucket, { full: true })).findings, by).toEqual([])
+/** The verification comes last, so that the negative control tests the comparisons, and not the product's search for gaps. */
+export async function checkClaims(claims: Claim[], options: { isPruned: boolean }): Promise<void> {
+  for (const claim of claims) await checkClaim(claim, options)
+  for (const { bucket, by } of claims) expect((await verifyArchive(bucket, { full: true })).findings, by).toEqual([])
+}
 
+/** Restores the bucket of a claim, and compares the result with the claim. */
+async function checkClaim(claim: Claim, { isPruned }: { isPruned: boolean }): Promise<void> {
+  const { by, bucket, entries, sequence = 0, checkpoint = 0, processed } = claim
   await using newest = await restore(bucket)
   const { firstIndex } = newest
   await expectEntries(

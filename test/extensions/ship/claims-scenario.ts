@@ -11,7 +11,7 @@ import { ManualClock } from '../../helpers/manual-clock.js'
 import { type LogOptions, openLog } from '../../helpers/open-log.js'
 import { unreachable } from '../../helpers/ship/fixture.js'
 import { MemoryStore } from '../../helpers/ship/memory-store.js'
-import { type Acknowledged, type Claim, checkClaim, type ModelEntry } from './claims-oracle.js'
+import { type Acknowledged, type Claim, checkClaims, type ModelEntry } from './claims-oracle.js'
 
 const LIVES = 4
 const CALLERS = 3
@@ -93,7 +93,7 @@ export class ClaimsScenario {
     this.#claim('the end', { entries: [] })
 
     const isPruned = this.#shipOptions.retention!.maxAgeMs !== undefined
-    for (const claim of this.#claims) await checkClaim(claim, { isPruned })
+    await checkClaims(this.#claims, { isPruned })
     expect(this.#alarms).toEqual([])
     return this.#claims.length
   }

@@ -81,7 +81,7 @@ async function shipOnce(directory: string, archive: string): Promise<Error | und
   const { write } = process.stderr
   process.stderr.write = () => true
   try {
-    await ship([directory, archive], { once: true }, { signal: new AbortController().signal } as Context)
+    await ship([directory, archive], { once: true, hold: false }, { signal: new AbortController().signal } as Context)
     return undefined
   } catch (error) {
     return error as Error
