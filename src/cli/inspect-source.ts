@@ -7,7 +7,7 @@ import type { UnreadableLog } from '../extensions/inspector/unreadable.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { MANIFEST_NAME } from '../segments/model/name.js'
 import { systemClock } from '../util/clock.js'
-import { whenSettled, withClosing } from '../util/promises.js'
+import { orUndefined, whenSettled, withClosing } from '../util/promises.js'
 import { encodingNamed } from './open.js'
 import { isUrl } from './run.js'
 import type { StoredLog } from './stored-log.js'
@@ -74,7 +74,7 @@ export class InspectSource {
   /** Undefined if the file is inaccessible, which the follower then reports. */
   async #withManifest<Result>(use: (path: string) => Promise<Result>): Promise<Result | undefined> {
     if (this.#directory === undefined) return undefined
-    return use(resolve(this.#directory, MANIFEST_NAME)).catch(() => undefined)
+    return orUndefined(use(resolve(this.#directory, MANIFEST_NAME)))
   }
 
   async #follow(): Promise<InspectedLog> {

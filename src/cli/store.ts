@@ -5,6 +5,7 @@ import { directoryStore } from '../extensions/ship/stores/directory-store.js'
 import { s3 } from '../extensions/ship/stores/s3.js'
 import type { ArchiveStore } from '../extensions/ship/stores/store.js'
 import type { KeySource } from '../extensions/ship/types.js'
+import { orUndefined } from '../util/promises.js'
 import { isNatsUrl, UsageError } from './run.js'
 
 /** Flags shared by the archive commands. */
@@ -40,7 +41,7 @@ export function openStore(location: string, options: StoreOptions): ArchiveStore
 
 /** Distinguishes an archive from a backup, which is a log directory. */
 export async function isArchive(location: string): Promise<boolean> {
-  return location.includes('://') || (await stat(`${location}/${OBJECTS_PREFIX}`).catch(() => undefined)) !== undefined
+  return location.includes('://') || (await orUndefined(stat(`${location}/${OBJECTS_PREFIX}`))) !== undefined
 }
 
 /** The last key encrypts. A file does not say which id its key has, so every key is tried for an older id. */

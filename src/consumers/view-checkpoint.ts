@@ -2,6 +2,7 @@ import type { OpenConsumer, ViewFailure, ViewHold } from '../core/internals.js'
 import { lacksDescriptor } from '../core/shortage.js'
 import { isClosing, isWorking } from '../core/status.js'
 import type { WalConsumer } from '../core/types/consumers.js'
+import { bestEffort } from '../util/promises.js'
 import { type ConsumerState, DEFAULT_STALL_TIMEOUT_MS } from './state/state.js'
 
 /**
@@ -49,7 +50,7 @@ export class ViewCheckpoint<T> implements ViewHold {
   }
 
   unwatch(): void {
-    this.#watched?.close().catch(() => undefined) // It has nothing of its own to store.
+    void bestEffort(this.#watched?.close()) // It has nothing of its own to store.
     this.#watched = undefined
   }
 

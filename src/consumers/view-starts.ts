@@ -5,6 +5,7 @@ import type { History } from '../core/history.js'
 import type { ViewStarts } from '../core/internals.js'
 import { positionAt } from '../core/position.js'
 import { isWorking } from '../core/status.js'
+import { settled } from '../util/promises.js'
 import { loadPosition } from './stored-position.js'
 
 interface ViewStartsConfig {
@@ -55,7 +56,7 @@ export class StoredViewStarts implements ViewStarts {
       await store.store(name, record, { replace: true, takeOver: true }).finally(() => store.release(name))
     }
     const written = this.#writes.then(write)
-    this.#writes = written.catch(() => undefined) // The caller receives the error.
+    this.#writes = settled(written)
     // A follower may have no write access, and must work without it.
     await (log.follower === undefined ? written : this.#writes)
   }

@@ -1,3 +1,5 @@
+import { settled } from '../util/promises.js'
+
 /** What close() must wait for on behalf of views: first their last saves, and then the writes that are still running. */
 export class ViewShutdown {
   readonly #listeners = new Set<() => Promise<void>>()
@@ -14,7 +16,7 @@ export class ViewShutdown {
    * listener of onEnd() has resolved.
    */
   endAfter(write: Promise<unknown>): void {
-    this.#writes = this.#writes.then(() => write).catch(() => undefined) // The caller receives the error.
+    this.#writes = settled(this.#writes.then(() => write))
   }
 
   /** Calls and removes the listeners. Returns their promises. */

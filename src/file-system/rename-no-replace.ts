@@ -1,5 +1,6 @@
 import { dirname } from 'node:path'
 import type { FileSystem } from '../core/backend/file-system.js'
+import { bestEffort } from '../util/promises.js'
 import { errnoOf } from './errno.js'
 import { isHeldOpen, renameFile } from './rename.js'
 
@@ -59,9 +60,7 @@ async function isSameFile(fs: FileSystem, a: string, b: string): Promise<boolean
  */
 async function unlinkTemporary(fs: FileSystem, temporary: string): Promise<void> {
   const remove = () => fs.unlink(temporary)
-  await remove()
-    .catch(remove)
-    .catch(() => undefined)
+  await bestEffort(remove().catch(remove))
 }
 
 function existsError(path: string): NodeJS.ErrnoException {

@@ -1,7 +1,7 @@
 import { dirname } from 'node:path'
 import type { FileSystem } from '../core/backend/file-system.js'
 import { withoutOverrides } from '../util/overrides.js'
-import { succeeds } from '../util/promises.js'
+import { bestEffort, succeeds } from '../util/promises.js'
 import { prepareDirectorySync, syncDirectory } from './sync-directory.js'
 
 /**
@@ -69,7 +69,7 @@ async function createAndSync(fs: FileSystem, path: string): Promise<void> {
     await syncName()
   } catch (error) {
     // A second fsync would prove nothing, so let the next call create it again. This removes only an empty directory.
-    await fs.removeDirectory?.(path).catch(() => undefined)
+    await bestEffort(fs.removeDirectory?.(path))
     throw error
   }
 }

@@ -17,6 +17,7 @@ import { type Catalog, MANIFEST_NAME } from '../segments/model/name.js'
 import type { SegmentFile } from '../segments/model/segment.js'
 import { openSegment } from '../segments/reading/open-segment.js'
 import { minimum, pushAll } from '../util/arrays.js'
+import { orUndefined } from '../util/promises.js'
 
 /** The metadata of a log directory. Corruption is collected in `findings` instead of being thrown. */
 export interface Survey {
@@ -135,7 +136,7 @@ async function readHeaders(fs: FileSystem, directory: string, format: Format, ca
 
 /** The uncompressed size of a segment or, if its start cannot be read, the size of the file. */
 async function sizeOf(fs: FileSystem, path: string): Promise<number> {
-  const file = await openSegment(fs, path).catch(() => undefined)
+  const file = await orUndefined(openSegment(fs, path))
   return file === undefined ? ((await fs.stat(path))?.size ?? 0) : file.size().finally(() => file.close())
 }
 

@@ -4,6 +4,7 @@ import type { WalError } from '../core/errors.js'
 import type { History } from '../core/history.js'
 import { isWorking } from '../core/status.js'
 import type { Chunk } from '../core/types/reading.js'
+import { awaitedLater } from '../util/promises.js'
 
 const NO_ENTRIES: Chunk<never> = Object.freeze(Object.assign([], { firstIndex: 0, lastIndex: 0 }))
 
@@ -73,7 +74,7 @@ export class DeferredCursor<T, R> implements LogCursor<T> {
     this.#opening = config.ready.then(result => {
       if (this.#closed === undefined) this.#cursor = config.open(result)
     })
-    this.#opening.catch(() => undefined)
+    awaitedLater(this.#opening)
   }
 
   get nextIndex(): number {

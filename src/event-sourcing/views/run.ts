@@ -6,7 +6,7 @@ import { isClosing } from '../../core/status.js'
 import type { WalBase } from '../../core/types/log.js'
 import { onAbort } from '../../util/abort.js'
 import { pauseOrAbort, systemClock } from '../../util/clock.js'
-import { succeeds } from '../../util/promises.js'
+import { bestEffort, succeeds } from '../../util/promises.js'
 import { nextTick, nextTurn } from '../../util/timers.js'
 import { Fold, type StateAt } from './fold.js'
 import { LastSave, type LastSaveConfig } from './last-save.js'
@@ -159,7 +159,7 @@ export class ScanRun<T, State> {
     this.#hasFailed = true
     this.#lastSave.cancel()
     const unreadableIndex = this.#fold && error instanceof WalError ? error.index : undefined
-    await this.#storage.logFailure(error, this.#fold?.evolvingIndex ?? unreadableIndex).catch(() => undefined)
+    await bestEffort(this.#storage.logFailure(error, this.#fold?.evolvingIndex ?? unreadableIndex))
   }
 
   #publish(latest: StateAt<State>): void {

@@ -10,6 +10,7 @@ import type { WalBase } from '../../core/types/log.js'
 import type { WriterInfo } from '../../core/types/reports.js'
 import { VIEW_RECOVERY } from '../../core/view-advice.js'
 import { systemClock } from '../../util/clock.js'
+import { orUndefined } from '../../util/promises.js'
 import { timestampAfter } from './stored-entries.js'
 
 export const CONSUMER_RECOVERY = 'walrus-wal/docs/operations/runbook.md#recover-a-consumer'
@@ -85,7 +86,7 @@ export async function withDetails(
   for (const inspected of consumers) {
     const consumer = concurrent.has(inspected.name) ? { ...inspected, hasUnfinishedKeys: true as const } : inspected
     const { lagEntries, checkpointIndex } = consumer
-    const timestamp = lagEntries > 0 ? await timestampAfter(reader, checkpointIndex).catch(() => undefined) : undefined
+    const timestamp = lagEntries > 0 ? await orUndefined(timestampAfter(reader, checkpointIndex)) : undefined
     if (timestamp === undefined) result.push(consumer)
     else result.push({ ...consumer, lagMs: Math.max(0, systemClock.now() - timestamp) })
   }

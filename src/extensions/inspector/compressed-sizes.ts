@@ -1,6 +1,7 @@
 import type { FileSystem } from '../../core/backend/file-system.js'
 import type { SegmentInfo } from '../../core/types/reports.js'
 import { systemClock } from '../../util/clock.js'
+import { orUndefined } from '../../util/promises.js'
 
 /** The page polls every second, and a log can have thousands of segments. */
 const MAX_AGE_MS = 10_000
@@ -16,7 +17,7 @@ export class CompressedSizes {
     if (Math.abs(now - this.#readAt) < MAX_AGE_MS) return this.#sizes
     const sizes = new Map<number, number>()
     for (const { id, path, bytes, sealed } of segments) {
-      const file = sealed ? await fs?.stat(path).catch(() => undefined) : undefined
+      const file = sealed ? await orUndefined(fs?.stat(path)) : undefined
       if (file !== undefined && file.size < bytes) sizes.set(id, file.size)
     }
     this.#sizes = sizes

@@ -2,6 +2,7 @@ import { createFormat } from '../../codec/create-format.js'
 import type { SegmentInfo } from '../../core/types/reports.js'
 import { nodeFileSystem } from '../../file-system/node.js'
 import { readManifest, readSegmentFile } from '../../segments/catalog/load.js'
+import { bestEffort } from '../../util/promises.js'
 
 /** Caches the starting epoch of each segment. Segment headers are immutable. */
 export class Epochs {
@@ -15,7 +16,7 @@ export class Epochs {
   /** Maps segment IDs to epochs. Omits segments whose header cannot be read from the real file system. */
   async of(segments: readonly SegmentInfo[]): Promise<ReadonlyMap<number, number>> {
     const unknown = segments.filter(({ id }) => !this.#known.has(id))
-    if (unknown.length > 0) await this.#read(unknown).catch(() => undefined)
+    if (unknown.length > 0) await bestEffort(this.#read(unknown))
     return this.#known
   }
 

@@ -1,4 +1,5 @@
 import type { NatsConnection } from '@nats-io/nats-core'
+import { bestEffort } from '../../util/promises.js'
 
 /** Outlasts an election, which begins 4 to 9 s after the loss of a leader. */
 const PATIENCE_MS = 10_000
@@ -48,7 +49,7 @@ export class LeaderContact {
     this.#outage = undefined
     this.#moves++
     this.#leftServerId = info.server_id
-    this.#connection.reconnect().catch(() => undefined) // It is closing, which the log learns by itself.
+    void bestEffort(this.#connection.reconnect()) // It is closing, which the log learns by itself.
     return true
   }
 

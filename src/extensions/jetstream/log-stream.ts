@@ -11,6 +11,7 @@ import { createInbox, headers, type Msg } from '@nats-io/nats-core'
 import type { Logger } from '../../core/types/opening.js'
 import { onAbort } from '../../util/abort.js'
 import { systemClock } from '../../util/clock.js'
+import { orUndefined } from '../../util/promises.js'
 import { deferred } from '../../util/waiters.js'
 import { type Announcement, parseAnnouncement } from './control.js'
 import { InterruptedError, isInvalidHeader, isNoResponders, isRejection, isTimeout } from './errors.js'
@@ -136,9 +137,7 @@ export class LogStream {
     const query = { seq, next_by_subj: this.subjects.entries, batch: maxMessages, max_bytes: maxBytes }
     connection.publish(`${apiPrefix}.DIRECT.GET.${this.name}`, JSON.stringify(query), { reply: inbox })
     const removeListener = onAbort(signal, () => done.resolve())
-    const end = await this.session
-      .interruptible(this.session.watchSubscriptionLimit(done.promise))
-      .catch(() => undefined)
+    const end = await orUndefined(this.session.interruptible(this.session.watchSubscriptionLimit(done.promise)))
     done.resolve() // Removes the session's listeners.
     removeListener()
     cancelTimer()

@@ -7,6 +7,7 @@ import type { WalBase } from '../../core/types/log.js'
 import type { Problem, WriterInfo } from '../../core/types/reports.js'
 import { describeHealth } from '../../file-log/describe-health.js'
 import { systemClock } from '../../util/clock.js'
+import { bestEffort } from '../../util/promises.js'
 import { monotonic, sleep } from '../../util/timers.js'
 import type { WriterAnswer } from '../admin/writer-answer.js'
 import { isInbox } from './claim.js'
@@ -38,7 +39,7 @@ export async function answerHealthRequests(
 
   // Monitoring must not keep a log from opening.
   await session
-    .subscribe(subjects.health, request => void answer(request).catch(() => undefined))
+    .subscribe(subjects.health, request => void bestEffort(answer(request)))
     .catch(error => {
       if (!isPermissionDenied(error)) throw error
     })

@@ -1,6 +1,7 @@
 import { WalError } from '../../core/errors.js'
 import type { ProducerLease } from '../../core/keys.js'
 import { waitForRoom } from '../../streams/wait-for-room.js'
+import { awaitedLater } from '../../util/promises.js'
 import { type Accepted, acceptBatch, acceptNumbered, acceptPlain, type OwnedLog } from './accept.js'
 import type { Acknowledgement, WireBatch, WireNumbered } from './protocol.js'
 
@@ -142,6 +143,6 @@ export class ServedStream {
 
 /** For a promise that can reject before it is awaited. */
 function handled<T>(promise: Promise<T>): Promise<T> {
-  promise.catch(() => undefined)
+  awaitedLater(promise)
   return promise
 }

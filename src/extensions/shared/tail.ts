@@ -3,6 +3,7 @@ import { logClosed } from '../../core/errors.js'
 import type { Chunk } from '../../core/types/reading.js'
 import type { FollowLog } from '../../file-log/follower.js'
 import type { BaseCursor } from '../../log/reading/base-cursor.js'
+import { orUndefined, settled } from '../../util/promises.js'
 
 /** Bounds the memory that a lagging tail keeps after close(). */
 const MAX_CHUNKS_AHEAD = 256
@@ -82,11 +83,11 @@ export class SharedTail<T> implements LogCursor<T> {
   async readAhead(name: string): Promise<void> {
     while (this.#ahead.length < MAX_CHUNKS_AHEAD) {
       const last = this.#lastRead
-      if (last !== undefined && (await last.catch(() => undefined)) === undefined) return
+      if (last !== undefined && (await orUndefined(last)) === undefined) return
       if (last !== this.#lastRead) continue
       this.#ahead.push({ nextIndex: this.#cursor.nextIndex, read: this.#read(true) })
     }
-    await this.#lastRead!.catch(() => undefined)
+    await settled(this.#lastRead!)
     this.#cursor.close(logClosed(name, 'The tail was too far behind to finish.'))
   }
 

@@ -2,6 +2,7 @@ import type { WalError } from '../../core/errors.js'
 import type { Logger } from '../../core/types/opening.js'
 import { backoffDelay } from '../../util/backoff.js'
 import type { Clock } from '../../util/clock.js'
+import { bestEffort } from '../../util/promises.js'
 import { type Deferred, deferred } from '../../util/waiters.js'
 import type { EventPublisher } from '../event-publisher.js'
 import { MaxBytesError } from './errors.js'
@@ -139,6 +140,6 @@ export class DiskFullStall {
     const { clock } = this.#config
     const delayMs = backoffDelay(this.#attempt, MIN_RETRY_DELAY_MS, MAX_RETRY_DELAY_MS)
     // The timer keeps the process alive because appends are pending. A failed retry is reported by its 'pause' event.
-    this.#cancelTimer = clock.setTimer(() => void this.retry().catch(() => undefined), delayMs, { keepAlive: true })
+    this.#cancelTimer = clock.setTimer(() => void bestEffort(this.retry()), delayMs, { keepAlive: true })
   }
 }

@@ -2,6 +2,7 @@ import type { FindHold } from '../../core/backend/holds.js'
 import { WalError } from '../../core/errors.js'
 import type { LogStatus } from '../../core/status.js'
 import { type Clock, settlesWithin } from '../../util/clock.js'
+import { bestEffort } from '../../util/promises.js'
 import { assertCanTruncate } from '../errors.js'
 import type { EventPublisher } from '../event-publisher.js'
 import type { AppendConditions } from './append-conditions.js'
@@ -81,7 +82,7 @@ export class HeadTruncator {
     const unheld = [...this.#unheldTruncations].find(({ index }) => index > committedIndex + 1)
 
     // The queued truncation covers this range too, and reports any lasting error.
-    if (plannedFirstIndex > committedIndex + 1) this.#truncateNow(committedIndex + 1).catch(() => undefined)
+    if (plannedFirstIndex > committedIndex + 1) void bestEffort(this.#truncateNow(committedIndex + 1))
     else if (unheld !== undefined) void this.#truncateUnheldPart(unheld.findHold)
   }
 
@@ -89,7 +90,7 @@ export class HeadTruncator {
   async #truncateUnheldPart(findHold: FindHold): Promise<void> {
     if (this.#isTruncatingUnheldPart) return
     this.#isTruncatingUnheldPart = true
-    await this.#truncateNow(this.#watermarks.committedIndex + 1, findHold).catch(() => undefined)
+    await bestEffort(this.#truncateNow(this.#watermarks.committedIndex + 1, findHold))
     this.#isTruncatingUnheldPart = false
   }
 

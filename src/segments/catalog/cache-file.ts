@@ -2,6 +2,7 @@ import type { FileSystem } from '../../core/backend/file-system.js'
 import { renameFile } from '../../file-system/rename.js'
 import { createTempFile } from '../../file-system/temp-file.js'
 import { writeFully } from '../../file-system/transfer.js'
+import { bestEffort } from '../../util/promises.js'
 
 /**
  * Writes a file that can be rebuilt from the segments. The rename keeps concurrent readers from seeing a partial file.
@@ -20,7 +21,7 @@ export async function writeCache(
     await writeFully(file, bytes, 0).finally(() => file.close())
     await renameFile(fs, file.path, path)
   } catch (error) {
-    await fs.unlink(file.path).catch(() => undefined) // Otherwise deleted by the next open.
+    await bestEffort(fs.unlink(file.path)) // Otherwise deleted by the next open.
     throw error
   }
 }

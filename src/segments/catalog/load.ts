@@ -15,6 +15,7 @@ import { WalError } from '../../core/errors.js'
 import { withIoErrors } from '../../file-system/io-error.js'
 import { readFullySync } from '../../file-system/transfer.js'
 import { type SlotContent, TwoSlotFile } from '../../file-system/two-slot-file.js'
+import { orUndefined } from '../../util/promises.js'
 import { nextTurn } from '../../util/timers.js'
 import { type Catalog, classifyNames, MANIFEST_NAME, WATERMARK_NAME } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
@@ -54,7 +55,7 @@ export async function noLog(fs: FileSystem, directory: string): Promise<WalError
 async function logsInside(fs: FileSystem, directory: string): Promise<string[]> {
   const logs: string[] = []
   for (const name of await fs.list(directory).catch(() => [])) {
-    const manifest = await fs.stat(`${directory}/${name}/${MANIFEST_NAME}`).catch(() => undefined)
+    const manifest = await orUndefined(fs.stat(`${directory}/${name}/${MANIFEST_NAME}`))
     if (manifest !== undefined && !name.endsWith('.tmp')) logs.push(name)
   }
   return logs.sort()
