@@ -1,4 +1,4 @@
-// Reads a log with nothing but the NATS client and "Stored format" in docs/reference/jetstream.md.
+// Reads a log with nothing but the NATS client and "JetStream" in docs/reference/format.md.
 import { crc32 } from 'node:zlib'
 import { jetstreamManager, type StoredMsg } from '@nats-io/jetstream'
 import { firstValueFrom } from 'rxjs'
