@@ -49,10 +49,8 @@ export function failPipelineAtOnce(stream: Writable, error: NodeJS.ErrnoExceptio
   // A source can fail with this code too, as after a write to a destroyed socket. That error takes the usual way.
   if (error?.code !== 'ERR_STREAM_DESTROYED' || !/call pipe/.test(error.message) || !isAwaited(stream)) return
 
-  const message =
-    'A source or stage of the pipeline failed without a reason, as with a bare reject() or abort(), so the input is incomplete. Fail with an Error to see the cause.'
   try {
-    emitErrorOnce(stream, namedError('Error', error.code, message, { cause: error }))
+    emitErrorOnce(stream, failedWithoutReason(error))
   } catch (unhandled) {
     // The listener of pipe() throws if it is the only one. destroy() would swallow that, and skip the stream's cleanup.
     // So the error comes again at the usual time, by which the caller may have added a listener.
@@ -66,4 +64,10 @@ function isAwaited(stream: Writable): boolean {
 
 export function namedError(name: string, code: string, message: string, options?: ErrorOptions): Error {
   return defineFields(new Error(message, options), { name, code })
+}
+
+function failedWithoutReason(cause: Error): Error {
+  const message =
+    'A source or stage of the pipeline failed without a reason, as with a bare reject() or abort(), so the input is incomplete. Fail with an Error to see the cause.'
+  return namedError('Error', 'ERR_STREAM_DESTROYED', message, { cause })
 }

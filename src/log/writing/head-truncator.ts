@@ -132,10 +132,7 @@ export class HeadTruncator {
 
     await this.#whileRemoving(async () => {
       const hold = findHold()
-      if (!(await settlesWithin(this.#clock, hold, HOLDS_TIMEOUT_MS))) {
-        const message = `truncateBefore() removed nothing from ${this.#writer.name}: the checkpoints could not be confirmed within ${HOLDS_TIMEOUT_MS} ms. Call it again later.`
-        throw new WalError('WAL_TIMEOUT', message)
-      }
+      if (!(await settlesWithin(this.#clock, hold, HOLDS_TIMEOUT_MS))) throw holdsUnconfirmed(this.#writer.name)
       const firstToKeep = Math.min(index, (await hold)?.from ?? Infinity)
       await this.#watermarks.whileTruncatingHead(firstToKeep, () => this.truncateHead(firstToKeep))
     })
@@ -190,4 +187,9 @@ export class HeadTruncator {
   get removal(): Promise<void> | undefined {
     return this.#removal
   }
+}
+
+function holdsUnconfirmed(name: string): WalError {
+  const message = `truncateBefore() removed nothing from ${name}: the checkpoints could not be confirmed within ${HOLDS_TIMEOUT_MS} ms. Call it again later.`
+  return new WalError('WAL_TIMEOUT', message)
 }

@@ -21,10 +21,7 @@ export class ProducerLimit {
   /** Call this for an id that is not among `producers`. Throws WAL_TOO_MANY_PRODUCERS. */
   checkNew(id: string, producers: ReadonlyMap<string, unknown>): void {
     const count = producers.size + 1
-    if (count > MAX_PRODUCERS) {
-      const message = `Cannot add producer '${id}': the log has reached its limit of ${MAX_PRODUCERS} producers. ${ADVICE}`
-      throw new WalError('WAL_TOO_MANY_PRODUCERS', message, { producer: id })
-    }
+    if (count > MAX_PRODUCERS) throw tooManyProducers(id)
     if (count <= this.#warnedCount || count < WARNING_SHARE * MAX_PRODUCERS) return
 
     this.#warnedCount = count
@@ -32,4 +29,9 @@ export class ProducerLimit {
     // A logger may append to this log, which must not happen in the middle of an admission.
     nextTick(() => this.#logger.warn(fields, 'the log is near its limit of producers'))
   }
+}
+
+function tooManyProducers(id: string): WalError {
+  const message = `Cannot add producer '${id}': the log has reached its limit of ${MAX_PRODUCERS} producers. ${ADVICE}`
+  return new WalError('WAL_TOO_MANY_PRODUCERS', message, { producer: id })
 }
