@@ -1,5 +1,5 @@
 // Delivers a file with one JSON object on each line to PostgreSQL, and then ends. Kill it or run it again: each valid line
-// becomes exactly one row. It needs the table `readings` of docs/guides/store-and-forward.md.
+// becomes exactly one row. It needs the table `readings` of docs/guides/postgres.md.
 // Every run must open the same log, so give it an absolute path in production.
 import { appendFileSync, createReadStream } from 'node:fs'
 import { resolve } from 'node:path'

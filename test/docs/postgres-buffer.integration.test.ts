@@ -19,7 +19,7 @@ async function startServer(primary?: PostgresServer) {
     await pool.end()
     await server.stop()
   })
-  if (!primary) await pool.query(/```sql\n(.*?)```/s.exec(readProjectFile('docs/guides/store-and-forward.md'))![1]!)
+  if (!primary) await pool.query(/```sql\n(.*?)```/s.exec(readProjectFile('docs/guides/postgres.md'))![1]!)
 
   /** Empty while the server is down. */
   const column = (text: string) =>

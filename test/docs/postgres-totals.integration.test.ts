@@ -10,7 +10,7 @@ import { usePostgres } from '../helpers/postgres/harness.js'
 import { readProjectFile } from '../helpers/project-files.js'
 import { sample, writeProgram } from '../helpers/samples/programs.js'
 
-const GUIDE = 'guides/store-and-forward.md'
+const GUIDE = 'guides/postgres.md'
 const { site, logOptions, sql } = usePostgres()
 
 it('keeps totals and latest values exact through a backlog in which keys repeat, and a crash', async () => {

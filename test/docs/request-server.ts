@@ -19,7 +19,7 @@ export function serverCode(marker = 'const server ='): string {
 
 /** The buffer for PostgreSQL, with the guide's server and its shutdown in place of steps 2 and 3. It prints its port. */
 export function bufferServerCode(): string {
-  const buffer = sample('guides/store-and-forward.md', 'new pg.Client')
+  const buffer = sample('guides/postgres.md', 'new pg.Client')
   const [steps] = /^\/\/ 2\..*^await wal\.append.*?\n/ms.exec(buffer)!
   const intake = sample(PAGE, 'function store(')
   const listening = "0, '127.0.0.1', function () { console.log(this.address().port) }"

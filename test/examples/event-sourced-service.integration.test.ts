@@ -39,7 +39,7 @@ beforeAll(async () => {
 
 /** Replaces the example's server with the guide's lines for Fastify, and lists the seats from the read model. */
 function onFastify(program: string): string {
-  const view = sample('reference/views.md', 'function queryHolders').replace(/(?<=key)!/g, '')
+  const view = sample('guides/sqlite.md', 'function queryHolders').replace(/(?<=key)!/g, '')
   const routes = `
     const wal = log
     ${view.replace(IMPORT, '')}
@@ -165,7 +165,7 @@ it('runs the commands in one process, as the guide describes', async () => {
 it('opens the read model while another worker is creating its file', async () => {
   const script = join(dirname(scripts['node:http']), 'new-file.js')
   const opening = /^const database = .*?(?=^database\.exec\(`)/ms.exec(
-    sample('reference/views.md', 'function queryHolders'),
+    sample('guides/sqlite.md', 'function queryHolders'),
   )![0]
   const program = `
     import { DatabaseSync } from 'node:sqlite'

@@ -56,7 +56,7 @@ it('creates the tables of release 0.1, and so does the SQL of the reference', as
   await stop()
   const created = await column(SCHEMA)
 
-  const documented = readProjectFile('docs/reference/views.md')
+  const documented = readProjectFile('docs/guides/postgres.md')
     .match(/^CREATE TABLE walrus_.*/gm)!
     .join('\n')
   for (const statements of [DUMP, documented]) {

@@ -1,4 +1,4 @@
-// The buffer of docs/guides/store-and-forward.md with an outbox table, which is polled every 50 ms.
+// The buffer of docs/guides/postgres.md with an outbox table, which is polled every 50 ms.
 import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
 import { z } from 'zod'

@@ -6,7 +6,6 @@ import { isListed } from '../../core/options.js'
 import { isWorking } from '../../core/status.js'
 import type { WalBase } from '../../core/types/log.js'
 import { checkArgument, invalidOption } from '../../core/validate.js'
-import { VIEWS_GUIDE } from '../../core/view-advice.js'
 import { viewDirectory } from '../../segments/snapshots/snapshot-folder.js'
 import { storeOfView } from '../snapshots/store.js'
 import { claimName, nameRule } from './options.js'
@@ -43,6 +42,6 @@ export async function deleteView<T>(wal: WalBase<T>, name: string): Promise<void
 
   // This is no error, because a view that has moved from scanLog() to a database can keep its name.
   if (!existing.some(consumer => consumer.name === name)) return
-  const error = `It deletes only views of scanLog(). The consumer '${name}' still holds its entries. If it belongs to a retired view in a database, see ${VIEWS_GUIDE}#rebuilding-a-view`
+  const error = `It deletes only views of scanLog(). The consumer '${name}' still holds its entries. If it belongs to a retired view in a database, see walrus-wal/docs/guides/sqlite.md#rebuilding-a-view or walrus-wal/docs/guides/postgres.md#rebuilding-a-view`
   logger.warn({ log: log.name, consumer: name, error }, 'deleteView() has left a consumer of that name')
 }

@@ -5,7 +5,7 @@ import { expect, it, onTestFinished } from 'vitest'
 import { HAS_SQLITE } from '../../helpers/platform.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 
-const guide = fs.readFileSync(new URL('../../../docs/guides/views.md', import.meta.url), 'utf8')
+const guide = fs.readFileSync(new URL('../../../docs/guides/sqlite.md', import.meta.url), 'utf8')
 
 it.runIf(HAS_SQLITE).each(['CASCADE', 'SET NULL', 'RESTRICT'])(
   'keeps rows with ON DELETE %s when the guide retires the view that they refer to',
