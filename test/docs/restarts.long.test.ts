@@ -22,7 +22,7 @@ it.each(['openWal', ...(CAN_SHARE ? ['shareWal'] : [])])(
 
     let wal = await ${open}('log', { encoding: json() })
     const stopping = new AbortController()
-    ${sample('guides/streams.md', 'function sendRecent')}
+    ${sample('guides/feeds.md', 'function sendRecent')}
     const server = createServer(sendRecent)
     await once(server.listen(0, '127.0.0.1'), 'listening')
 
