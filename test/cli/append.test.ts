@@ -117,30 +117,36 @@ describe('a log with a schema', () => {
   })
 })
 
-describe.each([
-  ['text', ['\ufeff1\r', '2\r'], ['3', '4']],
-  ['json', ['1\r', '2\r'], [3, 4]],
-  ['json', ['null', '[9007199254740993,1e999]'], [3, 4]],
-  ['structured', ['\ufeff1\r', '2\r'], ['3', '4']],
-])('an import of %s that version 0.1.0 began', (name, begun, rest) => {
-  const append = (lines: string[]) => walrus('append log --producer file --key k', ...lines.map(line => `${line}\n`))
+describe('an import that version 0.1.0 began', () => {
+  const append = (id: string, lines: string[]) =>
+    walrus(`append log --producer ${id} --key k`, ...lines.map(line => `${line}\n`))
 
   /** That version stored each line with its CR and its byte order mark, as bytes. */
-  async function begin(): Promise<void> {
+  async function begin(name: string, lines: string[]): Promise<void> {
     await using wal = await openWal('log', { encoding: { ...bytes(), name } })
-    const payloads = begun.map(line => (name === 'structured' ? structured().encode(line) : Buffer.from(line)))
+    const payloads = lines.map(line => (name === 'structured' ? structured().encode(line) : Buffer.from(line)))
     await pipeline(payloads, wal.writable({ key: 'k', producer: { id: 'file' } }))
   }
 
-  it('resumes, more than once', async () => {
-    await begin()
-    for (const added of [[], ['3\r'], ['3\r', '4\r']]) expect((await append([...begun, ...added])).status).toBe(0)
-    expect((await stored('log', name)).slice(2)).toEqual(rest)
+  it.each(['text', 'json'])('resumes if its lines of %s are plain', async name => {
+    await begin(name, ['1', '2'])
+    expect((await append('file', ['1', '2', '3'])).status).toBe(0)
+    expect((await stored('log', name)).map(String)).toEqual(['1', '2', '3'])
   })
 
-  it('still refuses another file', async () => {
-    await begin()
-    expect((await append(['7\r', '2\r', '3\r'])).err).toContain('WAL_MISMATCH')
-    expect(await stored('log', name)).toHaveLength(2)
+  it.each([
+    ['text', ['\ufeff1', '2'], /WAL_MISMATCH.*CHANGELOG\.md/],
+    ['json', ['1\r', '2\r'], /WAL_MISMATCH.*CHANGELOG\.md/],
+    ['structured', ['1', '2'], /WAL_MISMATCH.*CHANGELOG\.md/],
+    ['json', ['1', 'null'], /stopped at line 2: The line is null/],
+    ['json', ['1', '[9007199254740993]'], /stopped at line 2: The line contains 9007199254740993/],
+  ])('is refused for %s with the lines %j, and continues under a new id', async (name, begun, message) => {
+    await begin(name, begun)
+    const before = await stored('log', name)
+    expect(await append('file', [...begun, '3\r'])).toMatchObject({ status: 1, err: expect.stringMatching(message) })
+    expect(await stored('log', name)).toEqual(before)
+
+    expect((await append('rest', ['3\r'])).status).toBe(0)
+    expect(await stored('log', name)).toEqual([...before, name === 'json' ? 3 : '3'])
   })
 })
