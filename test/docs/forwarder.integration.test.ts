@@ -1,4 +1,4 @@
-// Runs the senders of the store-and-forward guide and the sinks reference, as they are printed.
+// Runs the senders of the store-and-forward guide and of the recipes, as they are printed.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
@@ -11,7 +11,7 @@ import { range } from '../helpers/log-fixture.js'
 import { requireTools } from '../helpers/machine.js'
 import { numbersOf, startProgram } from '../helpers/program.js'
 import { readProjectFile } from '../helpers/project-files.js'
-import { sample, writeProgram } from '../helpers/samples/programs.js'
+import { recipeCode, sample, writeProgram } from '../helpers/samples/programs.js'
 import { IS_SOAK } from '../helpers/tier.js'
 import { startOpenSearch } from './opensearch.js'
 
@@ -27,7 +27,31 @@ function forwarderWithBatch(): string {
   return program.replace(before!, after!)
 }
 
-it("sends each line of a backlog as one JSON request with the guide's first program", async () => {
+it("stops the guide's service at SIGTERM during an outage, and delivers or dead-letters its events later", async () => {
+  const sink = await startSink(() => 503)
+  const cwd = writeProgram(sample(GUIDE, 'events-buffer').replace('http://localhost:8080/events', sink.url))
+  vi.stubEnv('API_TOKEN', 'letmein')
+  onTestFinished(() => void vi.unstubAllEnvs())
+  async function runUntil(condition: () => boolean): Promise<void> {
+    const program = startProgram(cwd, 'main.mjs')
+    await until(condition)
+    program.child.kill('SIGTERM')
+    expect(await program.ended, program.stderr).toBe(0)
+  }
+
+  await runUntil(() => sink.requests.length > 0)
+  const [first] = sink.requests
+  expect(first!.headers.authorization).toBe('Bearer letmein')
+
+  sink.answer = ({ body }) => (body === first!.body ? 422 : 204)
+  await runUntil(() => sink.stored.length === 1)
+  await using letters = await openWal(join(cwd, 'rejected-events'), { encoding: json() })
+  expect(await letters.replay().toArray()).toMatchObject([
+    { data: JSON.parse(first!.body), headers: { 'walrus-error': expect.stringContaining('422') } },
+  ])
+})
+
+it("sends each line of a backlog as one JSON request with the guide's program for lines", async () => {
   const sink = await startSink(() => (sink.requests.length < 3 ? 503 : 204))
   const lines = range(1, 50).map(n => JSON.stringify({ n }))
   const cwd = writeProgram(`${sample(GUIDE, 'async function forward')}
@@ -164,7 +188,7 @@ it('stores each document once in a _bulk endpoint, and dead-letters only the bad
     })
     return response.end(JSON.stringify({ errors: true, items: items.map(create => ({ create })) }))
   })
-  const cwd = writeProgram(`${sample('reference/libraries.md', 'checkBulk')}
+  const cwd = writeProgram(`${recipeCode('bulk-sender')}
     import { json, openWal } from 'walrus-wal'
     const [wal, deadLetter] = await Promise.all(['buffer', 'dead'].map(name => openWal(name, { encoding: json() })))
     await wal.appendBatch(Array.from({ length: 20 }, (_, i) => ({ n: i + 1 })))
@@ -205,7 +229,7 @@ it.runIf(IS_SOAK)(
 
     const mappings = { properties: { n: { type: 'long' }, word: { type: 'keyword' }, flat: { type: 'flat_object' } } }
     await request('PUT', '/logs-1', { mappings, aliases: { logs: { is_write_index: false } } })
-    const cwd = writeProgram(`${sample('reference/libraries.md', 'checkBulk')}
+    const cwd = writeProgram(`${recipeCode('bulk-sender')}
     import { readFileSync } from 'node:fs'
     import { json, openWal } from 'walrus-wal'
     const [wal, deadLetter] = await Promise.all(['buffer', 'dead'].map(name => openWal(name, { encoding: json() })))
@@ -234,7 +258,7 @@ it.runIf(IS_SOAK)(
 
 it('resends what a sink received in the 15 s before its crash', async () => {
   const sink = await startSink()
-  const cwd = writeProgram(`${sample('reference/libraries.md', 'function resend').replace('await using', 'const')}
+  const cwd = writeProgram(`${recipeCode('resend-after-a-crash')}
     import { setTimeout } from 'node:timers/promises'
     import { forwardToHttp } from 'walrus-wal/http'
     await uplink.checkpoint(0)

@@ -5,8 +5,9 @@ import { snippetsOf } from '../helpers/snippets.js'
 import { sampleSuite, samplesIn } from './sample-suite.js'
 
 // Set PAGE to part of a path to check only that page. readme.test.ts runs the samples of the README.
+const HAS_SAMPLES = /^(docs\/.+\.md|examples\/.+\/README\.md|examples\/recipes\/.+\.ts)$/
 const ofGuides = projectFiles()
-  .filter(path => /^(docs\/.+\.md|examples\/recipes\/.+\.ts)$/.test(path) && path.includes(process.env['PAGE'] ?? ''))
+  .filter(path => HAS_SAMPLES.test(path) && path.includes(process.env['PAGE'] ?? ''))
   .flatMap(samplesIn)
 const snippets = [...samplesIn('README.md'), ...ofGuides]
 

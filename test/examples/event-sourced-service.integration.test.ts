@@ -23,7 +23,7 @@ const NAME = 'service'
 const IMPORT = /^import .*/gm
 const WORKERS = 2
 const RELOADS = IS_SOAK ? 50 : 4
-const guide = readFileSync(fromRoot('docs/guides/event-sourced-service.md'), 'utf8')
+const guide = readFileSync(fromRoot('examples/event-sourced-service/README.md'), 'utf8')
 const eventually = (check: () => unknown) => vi.waitFor(check, { timeout: 100_000, interval: 50 })
 
 const scripts = { 'node:http': '', Fastify: '' }
