@@ -3,16 +3,20 @@ import { VerbatimLine } from '../codec/encodings/verbatim.js'
 import { WalError } from '../core/errors.js'
 import type { ProducerState } from '../core/keys.js'
 import type { EntryInput } from '../core/types/entries.js'
+import type { StreamInputOptions } from '../core/types/write-streams.js'
 
 /** What the messages need to know about a stream, so that they name only the remedies that it has. */
 export interface Wording {
-  readonly unit: 'records' | 'batches'
+  readonly input: StreamInputOptions['input']
+  readonly hasOnInvalid: boolean
   readonly canUseUniqueBy: boolean
   /** Replaces the advice about options. */
   readonly changedRecords: string | undefined
 }
 
 type Entries = readonly EntryInput<unknown>[]
+/** Only the strings apply. */
+type Advice = readonly (string | false | undefined)[]
 
 const VERIFY_OFF =
   "If only the fields have changed, and the records and their order have not, set 'verify: false' in 'producer'. Stored entries then keep their old fields."
@@ -22,24 +26,27 @@ const SAME_INVALID =
   'With onInvalid, the same records must be left out, so use the schema, limits and walrus-wal version of the first run.'
 
 export function differentInput(stored: ProducerState, wording: Wording, entries: Entries): WalError {
-  const problem = `the input differs somewhere in ${wording.unit} 1 to ${stored.sequence}`
-  return numberedMismatch(stored, wording, problem, [VERIFY_OFF], adviceForLines(entries))
+  return numberedMismatch(stored, wording, 'the input does not start with the same content', [
+    VERIFY_OFF,
+    adviceForLines(entries),
+  ])
 }
 
 /** `verify: false` does not apply to this one. */
 export function shorterInput(stored: ProducerState, wording: Wording, count: bigint): WalError {
-  return numberedMismatch(stored, wording, `the input ended after ${count}`, [], '')
+  return numberedMismatch(stored, wording, `the input ended after ${count}`, [])
 }
 
 function numberedMismatch(
   { id, sequence }: ProducerState,
-  { unit, canUseUniqueBy, changedRecords }: Wording,
+  { input, hasOnInvalid, canUseUniqueBy, changedRecords }: Wording,
   problem: string,
-  remedies: readonly string[],
-  last: string,
+  remedies: Advice,
 ): WalError {
-  const advice = changedRecords ?? [...remedies, ...(canUseUniqueBy ? [UNIQUE_BY] : []), SAME_INVALID].join(' ') + last
-  const message = `Producer '${id}' has stored ${sequence} ${unit}, but ${problem}. Nothing was appended. The original input can still be resumed. ${advice}`
+  const advice = changedRecords
+    ? [changedRecords]
+    : [...remedies, canUseUniqueBy && UNIQUE_BY, hasOnInvalid && SAME_INVALID]
+  const message = `Producer '${id}' has stored ${countOf(sequence, input)}, but ${problem}. Nothing was appended. The original input can still be resumed.${sentences(advice)}`
   return new WalError('WAL_MISMATCH', message, { producer: id })
 }
 
@@ -50,15 +57,25 @@ export function otherHistory(
   problem: string,
   differing?: Entries,
 ): WalError {
-  const remedies = [differing && VERIFY_OFF, wording.canUseUniqueBy && UNIQUE_BY]
-    .filter(Boolean)
-    .map(text => ` ${text}`)
-  const message = `Producer '${id}' has stored sequence ${sequence}, but ${problem}. The source may have been restored or re-created, or its chunks are grouped or encoded differently. The chunk was not appended. Compare the source with the log before you resume: starting after that sequence could lose data.${remedies.join('')}${adviceForLines(differing)}`
+  const remedies = [differing && VERIFY_OFF, adviceForLines(differing), wording.canUseUniqueBy && UNIQUE_BY]
+  const message = `Producer '${id}' has stored sequence ${sequence}, but ${problem}. The source may have been restored or re-created, or its records are grouped or encoded differently. These records were not appended. Compare the source with the log before you resume: starting after that sequence could lose data.${sentences(remedies)}`
   return new WalError('WAL_MISMATCH', message, { producer: id })
 }
 
 /** lines() stores a JSON line serialized again, so its checksum can differ from that of the same line taken verbatim. */
-function adviceForLines(entries: Entries | undefined): string {
-  if (!(entries?.[0]?.data instanceof VerbatimLine)) return ''
-  return " An import that began with lines() must be resumed with lines(), not with input: 'lines'."
+function adviceForLines(entries: Entries | undefined): string | undefined {
+  const line = entries?.[0]?.data
+  if (!(line instanceof VerbatimLine)) return undefined
+  const text = line.bytes.toString()
+  if (line.value === text || JSON.stringify(line.value) === text) return undefined
+  return "If the first run used lines(), resume with lines(), because input: 'lines' stores other bytes."
+}
+
+function countOf(count: bigint, input: Wording['input']): string {
+  if (input === 'batch') return count === 1n ? '1 batch' : `${count} batches`
+  return `${count} ${input === 'lines' ? 'line' : 'record'}${count === 1n ? '' : 's'}`
+}
+
+function sentences(advice: Advice): string {
+  return advice.map(text => (text ? ` ${text}` : '')).join('')
 }

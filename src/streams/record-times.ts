@@ -132,6 +132,6 @@ function tooFarAhead(key: string, time: number): WalError {
 }
 
 function tooOld(key: string, time: number, firstIndex: number): WalError {
-  const message = `Record ${show(key)} may be a repeat: the log starts at index ${firstIndex}, earlier entries may have had records up to ${new Date(time).toISOString()}, and this one is no newer. It was not stored. Import the oldest records first, or keep entries for longer. If the log is new, create it without 'startIndex'.`
+  const message = `The record with the id ${show(key)} may be a repeat: the log starts at index ${firstIndex}, earlier entries may have had records up to ${new Date(time).toISOString()}, and this one is no newer. It was not stored. Import the oldest records first, or keep entries for longer. If the log is new, create it without 'startIndex'.`
   return new WalError('WAL_TRUNCATED', message, { key, lost: 'before' })
 }

@@ -44,6 +44,31 @@ describe('a rerun whose records have a new field', () => {
     expect(wal.lastIndex).toBe(3)
   })
 
+  test('of lines is told of lines, and of no option that it has not used', async () => {
+    await using wal = await openMemoryWal({ encoding: json() })
+    const store = (input: string) => pipeline([input], wal.writable({ input: 'lines', producer: { id: 'file' } }))
+    await store('{"id":1}\n\n{"id":2}\n')
+    const { message } = await walError(store('{"id":1}\n\n{"id":2,"added":true}\n'), 'WAL_MISMATCH')
+    expect(message).toMatch(/^Line 3: Producer 'file' has stored 2 lines, .*verify: false/)
+    expect(message).not.toMatch(/onInvalid|lines\(\)/)
+  })
+
+  test.runIf(CAN_SHARE).each(['owner', 'client'])(
+    'of batches names the batch, in the %s of a shared log',
+    async role => {
+      const { share } = sharedFixture()
+      const [owner, client] = [await share(), await share()]
+      const wal = role === 'owner' ? owner : client
+      const store = (batch: unknown[]) =>
+        pipeline([page(9), batch], wal.writable({ input: 'batch', producer: { id: 'file' } }))
+      await store(page(1, 2))
+      expect(await walError(store(changed), 'WAL_MISMATCH')).toMatchObject({
+        chunk: 2,
+        message: expect.stringMatching(/^Batch 2: /),
+      })
+    },
+  )
+
   test('is told no remedy that its stream lacks', async () => {
     await using wal = await openMemoryWal({ encoding: json() })
     const store = (batches: unknown[][]) =>

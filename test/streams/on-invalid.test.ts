@@ -123,7 +123,7 @@ describe.each(roles)('onInvalid of writable() with %s', role => {
         throw error
       },
     })
-    await expect(pipeline([1, Number.NaN, 2], sink)).rejects.toThrow(/^Chunk 2: data is NaN/)
+    await expect(pipeline([1, Number.NaN, 2], sink)).rejects.toThrow(/^Record 2: data is NaN/)
     await sink.settled()
     expect(await stored()).toEqual([1])
   })

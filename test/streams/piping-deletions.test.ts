@@ -32,7 +32,7 @@ describe.each(Object.entries(sources))('piping %s into another log', (_, read) =
     const invalid: unknown[] = []
     const sink = target.writable({ input: 'entry', onInvalid: error => invalid.push(error) })
     const error = await walError(pipeline(read(source, 1), sink), 'WAL_INVALID_OPTION')
-    expect(error.message).toMatch(/^Chunk 2: .*firstVersion/)
+    expect(error.message).toMatch(/^Record 2: .*firstVersion/)
     expect([invalid, await payloads(target)]).toEqual([[], ['address']])
   })
 

@@ -27,7 +27,7 @@ it('stores the records of streams with rotateBy, and warns once that the option 
 it('fails a stream whose rotateBy is faulty, as a file log does', async () => {
   const wal = await openWriter(nats.nc, uniqueName())
   const sink = wal.writable({ rotateBy: () => Number.NaN })
-  await expect(pipeline(['a'], sink)).rejects.toThrow('Chunk 1: rotateBy() must return')
+  await expect(pipeline(['a'], sink)).rejects.toThrow('Record 1: rotateBy() must return')
   expect(wal.lastIndex).toBe(0)
 })
 

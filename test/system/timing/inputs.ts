@@ -255,9 +255,10 @@ export function optionsOf(input: Input, id: string, diverted: string[]): object 
 export function describeError(error: Error | undefined): string | undefined {
   if (error === undefined) return undefined
   const { code, line, chunk, message } = error as Error & { code?: string; line?: number; chunk?: number }
-  const name = line === undefined ? `Chunk ${chunk}` : `Line ${line}`
-  const isConsistent =
-    (line ?? chunk) !== undefined && ['', name].includes(message.match(/(Line|Chunk) \d+/g)?.join() ?? '')
+  const name = line === undefined ? `Record ${chunk}` : `Line ${line}`
+  // Here a batch counts as one record.
+  const named = message.replace(/^Batch(?= \d+:)/, 'Record').match(/(Line|Record) \d+/g)
+  const isConsistent = (line ?? chunk) !== undefined && ['', name].includes(named?.join() ?? '')
   return isConsistent ? `${code} at ${name}` : `${code}: ${message}`
 }
 
@@ -269,7 +270,7 @@ export function expectedOf(input: Input) {
   const outcome = (error?: string) => ({ error, stored, diverted, skippedChunks })
 
   for (const n of range(1, RECORDS)) {
-    const at = `at ${lastLine === undefined ? 'Chunk' : 'Line'} ${n}`
+    const at = `at ${lastLine === undefined ? 'Record' : 'Line'} ${n}`
     const flaw = flawOf(input, n)
     if (n === RECORDS && (lastLine === 'drop' || lastLine === 'error')) {
       // Without `onInvalid`, the splitter does not wait for the end of a line that is too long already.
