@@ -14,7 +14,7 @@ import { fromRoot } from '../helpers/project.js'
 import { spawnSync } from '../helpers/sync-process.js'
 
 /**
- * The settings and messages of a log's JetStream stream and both buckets, as release 0.1 stores them. Never regenerate
+ * The settings and messages of a log's JetStream stream and both buckets, as a release stores them. Never regenerate
  * them: for another layout, add a folder with WALRUS_GOLDEN=write.
  */
 const LOGS = [
@@ -72,12 +72,18 @@ async function writeAndClose(server: NatsServer): Promise<void> {
   await second.close()
 }
 
-/** Leaves the same entries. WALRUS_GOLDEN_DIST is the build of the release that writes them. */
-async function writeAndKill({ port }: NatsServer): Promise<void> {
-  const program = fromRoot('test', 'golden', 'write-killed-jetstream.mjs')
+/** Leaves the same entries. */
+function writeAndKill(server: NatsServer): void {
+  expect(runWriter('write-killed-jetstream.mjs', server)).toMatchObject({ signal: 'SIGKILL' })
+}
+
+/** WALRUS_GOLDEN_DIST is the build of the release that writes the log. */
+function runWriter(script: string, { port }: NatsServer) {
+  const program = fromRoot('test', 'golden', script)
   const args = [program, process.env['WALRUS_GOLDEN_DIST']!, `127.0.0.1:${port}`]
-  const { signal, error } = spawnSync(process.execPath, args, { stdio: 'inherit' })
-  expect([signal, error]).toEqual(['SIGKILL', undefined])
+  const { status, signal, error } = spawnSync(process.execPath, args, { stdio: 'inherit' })
+  expect(error).toBeUndefined()
+  return { status, signal }
 }
 
 async function save(connection: NatsConnection, folder: string, stream: string): Promise<void> {
@@ -106,7 +112,17 @@ async function load(connection: NatsConnection, folder: string, stream: string):
   await manager.streams.update(stream, config)
 }
 
-async function startWith({ folder }: GoldenLog): Promise<NatsConnection> {
+async function writeIfNew({ folder, write }: { folder: string; write(server: NatsServer): unknown }): Promise<void> {
+  if (process.env['WALRUS_GOLDEN'] !== 'write' || existsSync(folder)) return
+  const server = await NatsServer.start(SERVER)
+  await write(server)
+  const connection = await server.connect()
+  mkdirSync(folder)
+  for (const stream of STREAMS) await save(connection, folder, stream)
+  await server.remove()
+}
+
+async function startWith({ folder }: { folder: string }): Promise<NatsConnection> {
   const { nc } = await startServer(SERVER)
   for (const stream of STREAMS) await load(nc, folder, stream)
   return nc
@@ -130,15 +146,7 @@ async function expectContents(log: WalBase<string>, { entryIds, viewIndex }: Gol
 }
 
 describe.each(LOGS)('a log in JetStream whose writer of release 0.1 $writer', golden => {
-  beforeAll(async () => {
-    if (process.env['WALRUS_GOLDEN'] !== 'write' || existsSync(golden.folder)) return
-    const server = await NatsServer.start(SERVER)
-    await golden.write(server)
-    const connection = await server.connect()
-    mkdirSync(golden.folder)
-    for (const stream of STREAMS) await save(connection, golden.folder, stream)
-    await server.remove()
-  })
+  beforeAll(() => writeIfNew(golden))
 
   it('is whole for a follower', async () => {
     const { logger, lines } = fakeLogger()
@@ -160,5 +168,25 @@ describe.each(LOGS)('a log in JetStream whose writer of release 0.1 $writer', go
     await Promise.race([running, consumer.waitForProcessed(9)])
     await consumer.close()
     expect(delivered).toEqual([4, 5, 6, 7, 8, 9])
+  })
+})
+
+describe('a log in JetStream with the facts and the mark of release 0.2', () => {
+  const golden = {
+    folder: fromRoot('test', 'golden', 'format-0.2-jetstream'),
+    write: (server: NatsServer) => expect(runWriter('write-marks-jetstream.mjs', server).status).toBe(0),
+  }
+  beforeAll(() => writeIfNew(golden))
+
+  it('has every entry, and holds them for a consumer without a checkpoint', async () => {
+    const wal = await openWriter(await startWith(golden), 'golden', { takeOver: true })
+    expect(await wal.replay().toArray()).toMatchObject([{ data: 'first' }, { data: 'second' }])
+    expect(await queryView(wal)).toEqual(['first', 'second'])
+    await expect(wal.truncateBefore(2)).rejects.toThrow("consumer 'mail.out'")
+  })
+
+  it('is still an event store', async () => {
+    const options = { takeOver: true, retention: { maxBytes: 2 ** 20 } }
+    await expect(openWriter(await startWith(golden), 'golden', options)).rejects.toThrow('is an event store')
   })
 })
