@@ -14,55 +14,84 @@ import { storeOfView, storeRules, type ViewStore } from '../snapshots/store.js'
 /** Options for `scanLog()`. */
 export interface ScanLogOptions<T, State> {
   /**
-   * Returns the state before the first entry, which may be null but not undefined. It is called only if there is no usable
-   * snapshot. It gives the state its type, so write `new Map<string, number>()`, and not `new Map()`.
+   * Returns the state before entry 1.
+   *
+   * The state may be null, but not undefined. The function is called only if there is no usable snapshot. It gives the
+   * state its type, so write `new Map<string, number>()`, and not `new Map()`.
    */
   initial: () => State
   /**
-   * Returns the state after an entry, and may change `state` in place. It must be synchronous, and keep nothing outside
-   * the state. It never gets the entry of `deleteKey()`.
+   * Gets the state, the data and the entry, and returns the next state.
+   *
+   * It may change `state` in place. It must be synchronous, and keep nothing outside the state. It never gets the entry
+   * of `deleteKey()`.
    */
   evolve: (state: State, data: T, entry: Entry<T>) => State
   /**
-   * Returns the state without a key's data. As in `readModel()`, it runs for every entry with a `firstVersion`, before
-   * `evolve`, so twice if a deleted key is used again.
-   * Without it, the view fails with `WAL_UNSUPPORTED` at the entry of `deleteKey()`.
+   * Gets the state, a deleted key and the entry, and returns the state without that key's data. Required once the log
+   * has a `deleteKey()`.
+   *
+   * As in `readModel()`, it runs for every entry with a `firstVersion`, before `evolve`, so twice if a deleted key is
+   * used again. Without it, the view fails with `WAL_UNSUPPORTED` at the entry of `deleteKey()`.
    */
   onDelete?: ((state: State, key: string, entry: Entry<T>) => State) | undefined
   /**
-   * Change it when `initial` or `evolve` changes, and never use one again. Without a migration, the view is then rebuilt
-   * if the log has every entry, and refused otherwise. Default: none.
+   * Change it when `initial` or `evolve` changes, and never use one again.
+   *
+   * Without a migration, the view is then rebuilt if the log has every entry, and refused otherwise.
    */
   revision?: number | string | undefined
   /**
-   * Convert a snapshot of another revision, in a chain if necessary. They are used even if the log could rebuild the view.
-   * List them in order, because the last one must return the view's state. Declare a separate list `as const`.
+   * Each converts the state between the revisions `from` and `to`, with `migrate`. Its `encoding` reads the old state.
+   * List the oldest first.
+   *
+   * They are chained if necessary, and used even if the log could rebuild the view. The last one must return the view's
+   * state. Declare a separate list `as const`.
    */
   migrations?: readonly Migration<NoInfer<State>>[] | readonly [...Migration[], Migration<NoInfer<State>>] | undefined
   /**
-   * Lets a new view start although the log has deleted its first entries. It logs a warning when it does. It has no
-   * effect on a follower, or while the view has a snapshot or a hold. The view is still refused while the log has another
-   * view that `retention.holdForConsumers` does not list, because that may be the same view under an earlier name.
+   * Lets a new view start although the log's first entries are gone.
+   *
+   * It logs a warning when it does. It has no effect on a follower, or while the view has a snapshot or a hold. The
+   * view is still refused while the log has another view that `retention.holdForConsumers` does not list, because that
+   * may be the same view under an earlier name.
    */
   from?: 'start' | undefined
   /**
-   * Serializes the state, as in `snapshotStore()`. The default takes plain data, including Map, Set and Date.
-   * Required if the log has a custom encoding, which may encrypt.
+   * Serializes the state. Required if the log has a custom encoding.
+   *
+   * A custom encoding may encrypt. The default takes plain data, including Map, Set and Date.
+   * @defaultValue Like `structured()`, but refuses class instances and getters
    */
   encoding?: Encoding<State> | undefined
   /**
-   * Milliseconds between saves. On a writer, a full log ends the wait.
-   * @defaultValue 10,000. On a writer, a state above 100 kB waits that long for each 100 kB, except after a rotation or a `deleteKey()`, or while it delays retention. The default wait also ends after 50,000 entries, or 5,000 for each MB of a larger state.
+   * The time between saves. If you set it, the number of entries causes no save.
+   *
+   * On a writer, a full log ends the wait. By default, a state above 100 kB on a writer waits 10 s for each 100 kB,
+   * except after a rotation or a `deleteKey()`, or while it delays retention. The default wait also ends after 50,000
+   * entries, or 5,000 for each MB of a larger state.
+   * @defaultValue 10,000, or more for a large state
    */
   saveIntervalMs?: number | undefined
-  /** Skips ranges that `repairWal()` recorded as lost instead of failing with `WAL_CORRUPT`. Default: false. */
+  /**
+   * Passes the entries that a repair has lost.
+   *
+   * Otherwise, reaching a range that `repairWal()` recorded as lost fails with `WAL_CORRUPT` and `kind: 'gap'`.
+   * @defaultValue `false`
+   */
   skipGaps?: boolean | undefined
   /**
-   * Only for a follower, and required for one of files. The snapshots are kept in `<directory>/<name>/`.
-   * **Such a view holds no entries, and no backup of the log includes it.**
+   * Where a follower keeps snapshots of its own. It is required on a follower of files, and refused on a writer.
+   *
+   * The snapshots are kept in `<directory>/<name>/`. **Such a view holds no entries, and no backup of the log includes
+   * it.**
    */
   directory?: string | undefined
-  /** Only with `directory`. Gets the position of each durable snapshot, for `seek()` on a consumer of the writer. */
+  /**
+   * With `directory`, gets the position of each saved snapshot, for `seek()` on a consumer of the writer.
+   *
+   * The last save, when the view stops, does not call it, and `close()` waits 3 s for that save.
+   */
   moveHold?: ((position: string) => Promise<void>) | undefined
 }
 

@@ -51,7 +51,11 @@ export interface WalInspection {
 }
 
 export interface InspectOptions {
-  /** A file system from walrus-wal/testing. Default: the real file system. */
+  /**
+   * A simulated disk from `walrus-wal/testing`.
+   * @defaultValue The real one
+   * @see `docs/guides/testing.md`
+   */
   fileSystem?: unknown
 }
 

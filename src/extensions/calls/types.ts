@@ -6,16 +6,20 @@ export type ServedFunctions<Functions> = { [Name in keyof Functions]: (...args: 
 /** The option that `shareWal()` and `serveJetStreamWal()` have in common. */
 export interface ServeOption<T, In, Functions> {
   /**
-   * Returns the functions that `call()` runs. It is called each time this process becomes the owner, before any call is
-   * answered, so create `aggregates()` and other state inside it. Calls run concurrently, like HTTP handlers.
+   * Gets the log in the owner, and returns the functions for `call()`.
+   *
+   * It is called each time this process becomes the owner, before any call is answered, so create `aggregates()` and
+   * other state inside it. Calls run concurrently, like HTTP handlers.
    *
    * If it throws or rejects, this process gives the log up, fails `health()` and tries again with backoff.
    */
   serve?: ((owned: Wal<T, In>) => Functions | PromiseLike<Functions>) | undefined
   /**
-   * Number of calls that run at once. The others wait in order, and are refused with `WAL_OVERLOADED` after a third of
-   * `timeoutMs`. Lower it if the functions share a connection pool, or compute after I/O.
-   * @defaultValue 10000
+   * The calls that run at once.
+   *
+   * The others wait in order, and are refused with `WAL_OVERLOADED` after a third of `timeoutMs`. Lower it if the
+   * functions share a connection pool, or compute after I/O.
+   * @defaultValue 10,000
    */
   maxRunningCalls?: number | undefined
 }

@@ -5,11 +5,15 @@ import { checkOptions, invalidOption, type OptionRule, optionsOf, rules } from '
 export interface InspectorOptions {
   /**
    * Access token of at least 16 characters. Open the page with `#token=`, which reaches no access log. Other clients
-   * send `Authorization: Bearer` or `?token=`. No cookie is used. Default: a random token, available as
-   * `inspector.token`. Set to false only if a proxy or middleware authenticates requests.
+   * send `Authorization: Bearer` or `?token=`. No cookie is used. Set to false only if a proxy or middleware
+   * authenticates requests.
+   * @defaultValue A random token, available as `inspector.token`
    */
   token?: string | false | undefined
-  /** Allow seeking and deleting consumers. Requires a token. Default: false. */
+  /**
+   * Allow seeking and deleting consumers. Requires a token.
+   * @defaultValue `false`
+   */
   allowChanges?: boolean | undefined
   /**
    * Allowed host names, without ports, in addition to `localhost`, `127.0.0.1` and `[::1]`. Requests for other hosts
@@ -17,13 +21,20 @@ export interface InspectorOptions {
    */
   hosts?: readonly string[] | undefined
   /**
-   * Accept non-loopback clients. Default: false. Enforced only if the framework exposes the client address, as all
-   * supported ones do on Node.js. A local proxy counts as a loopback client.
+   * Accept non-loopback clients. Enforced only if the framework exposes the client address, as all supported ones do on
+   * Node.js. A local proxy counts as a loopback client.
+   * @defaultValue `false`
    */
   remote?: boolean | undefined
-  /** Mount path, such as `/wal/`. Default: the framework's route, or `/` with node:http. */
+  /**
+   * Mount path, such as `/wal/`.
+   * @defaultValue The framework's route, or `/` with node:http
+   */
   path?: string | undefined
-  /** The log's retention limits, for the disk forecast. Default: those of a writer. A follower has no forecast without them. */
+  /**
+   * The log's retention limits, for the disk forecast. A follower has no forecast without them.
+   * @defaultValue Those of a writer
+   */
   retention?: Pick<NonNullable<WalOptions['retention']>, 'maxSegments' | 'maxBytes' | 'maxAgeMs'> | undefined
 }
 

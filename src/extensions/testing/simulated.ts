@@ -11,16 +11,26 @@ import { toSimulatedPath } from './simulation/path.js'
 import { Random } from './simulation/random.js'
 
 export interface SimulatedFileSystemOptions {
-  /** Seeds the simulation's own choices, such as which sectors a failed fsync wrote. Default 0. */
+  /**
+   * Seeds the simulation's own choices, such as which sectors a failed fsync wrote.
+   * @defaultValue 0
+   */
   seed?: number | undefined
   /**
    * Space for file contents in bytes, allocated in 4096-byte pages. A write that exceeds it is short, and the next one
-   * fails with ENOSPC. Default: unlimited.
+   * fails with ENOSPC.
+   * @defaultValue Unlimited
    */
   capacityBytes?: number | undefined
-  /** If false, opening a file for direct reads fails with EINVAL. Default true. */
+  /**
+   * If false, opening a file for direct reads fails with EINVAL.
+   * @defaultValue `true`
+   */
   supportsDirect?: boolean | undefined
-  /** If false, a log calls fsync after each write instead of using O_DSYNC. Default true. */
+  /**
+   * If false, a log calls fsync after each write instead of using O_DSYNC.
+   * @defaultValue `true`
+   */
   supportsDsync?: boolean | undefined
 }
 

@@ -4,15 +4,30 @@ import type { SimulatedOperation } from './operation.js'
 
 /** Describes a fault for `failNth()`. */
 export interface SimulatedFault {
-  /** An errno name, or a negative errno that Node.js has no name for (EDQUOT is -122). Default `'EIO'`. */
+  /**
+   * An errno name, or a negative errno that Node.js has no name for (EDQUOT is -122).
+   * @defaultValue `'EIO'`
+   */
   error?: ErrnoName | number | undefined
-  /** Selects the operations that count and can fail. Default: all. */
+  /**
+   * Selects the operations that count and can fail.
+   * @defaultValue All
+   */
   filter?: ((operation: SimulatedOperation) => boolean) | undefined
-  /** Also fails every later matching operation, until `clearFaults()`. Default false. */
+  /**
+   * Also fails every later matching operation, until `clearFaults()`.
+   * @defaultValue `false`
+   */
   sticky?: boolean | undefined
-  /** The operation takes effect despite the error, like an NFS rename whose reply is lost. Default false. */
+  /**
+   * The operation takes effect despite the error, like an NFS rename whose reply is lost.
+   * @defaultValue `false`
+   */
   applied?: boolean | undefined
-  /** The failure has no side effects: after a failed fsync, the next one still persists the data. Default false. */
+  /**
+   * The failure has no side effects: after a failed fsync, the next one still persists the data.
+   * @defaultValue `false`
+   */
   harmless?: boolean | undefined
   /** Instead of failing, a write transfers at most this many bytes. */
   shortWrite?: number | undefined
