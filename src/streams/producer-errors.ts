@@ -1,4 +1,4 @@
-/* The errors of a rerun whose input differs from what its producer has stored. */
+/* The errors of a stream whose input does not fit what its producer has stored. */
 import { VerbatimLine } from '../codec/encodings/verbatim.js'
 import { WalError } from '../core/errors.js'
 import type { ProducerState } from '../core/keys.js'
@@ -78,4 +78,18 @@ function countOf(count: bigint, input: Wording['input']): string {
 
 function sentences(advice: Advice): string {
   return advice.map(text => (text ? ` ${text}` : '')).join('')
+}
+
+/** Not WAL_DUPLICATE, which callers take as proof that the chunk is stored. */
+export function outOfOrder(sequence: bigint, { id, sequence: previous }: ProducerState): WalError {
+  const problem =
+    sequence === previous
+      ? `repeats. Either the source redelivered it, or the position was split. A chunk must contain all entries of one source position. Before you resume after it, compare that position with the log, and append only the entries that the log lacks, without a producer`
+      : `is below the previous sequence ${previous}. Either the source rewound or redelivered, or several partitions share the id. Each partition needs its own id. Resuming after lastSequence() would skip chunks that were never stored`
+  return new WalError('WAL_INVALID_ENTRY', `Sequence ${sequence} of producer '${id}' ${problem}.`, { producer: id })
+}
+
+export function removedEntries(id: string): WalError {
+  const message = `Entries of producer '${id}' were removed by truncateAfter() or reset(). Restart the stream to resend them.`
+  return new WalError('WAL_TRUNCATED', message, { lost: 'after', producer: id })
 }
