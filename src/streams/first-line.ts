@@ -12,25 +12,41 @@ const MAX_HOLD_MS = 500
 /**
  * A file of `JSON.stringify(rows)` is one valid line, and would become one entry. Only the end of the input tells it from
  * NDJSON whose records are lists. So a first line that is an array of objects is held back, and is refused if the input
- * ends there.
+ * ends there. A live source cannot wait for that, so the line is passed on after a while. The input then still fails if
+ * it ends there, so that its speed never decides whether it is valid.
  */
 export class FirstLine<Held> {
   /** False once somebody needs the line before the end of the input. */
   mayHold = true
   /** True if the reader takes arrays, so that the line is valid even as the whole input. */
   isRecord = false
+  /** True once the held line has been passed on because its time was up. */
+  wasPassedOn = false
   #held: Held | undefined
+  #isDue = false
   #owner: { clock: Timers; onDue: () => void } | undefined
   #cancelTimer: (() => void) | undefined
 
-  /** Calls `onDue` if the line has been held for too long. It must write to the splitter, which then releases the line. */
+  /** Calls `onDue` if the line has been held for too long. It must write to the splitter, which then passes the line on. */
   limitHold(clock: Timers, onDue: () => void): void {
     this.#owner = { clock, onDue }
   }
 
   hold(line: Held): void {
     this.#held = line
-    this.#cancelTimer = this.#owner?.clock.setTimer(() => this.releaseNow(), MAX_HOLD_MS, { keepAlive: true })
+    this.#cancelTimer = this.#owner?.clock.setTimer(() => this.#expire(), MAX_HOLD_MS, { keepAlive: true })
+  }
+
+  #expire(): void {
+    this.#isDue = true
+    this.#owner?.onDue()
+  }
+
+  /** Returns the held line once, when its time is up. take() still returns it. */
+  passOnIfDue(): Held | undefined {
+    if (!this.#isDue || this.wasPassedOn) return undefined
+    this.wasPassedOn = this.#held !== undefined
+    return this.#held
   }
 
   releaseNow(): void {

@@ -3,7 +3,7 @@ import { once } from 'node:events'
 import { Readable } from 'node:stream'
 import { finished, pipeline } from 'node:stream/promises'
 import { concat, firstValueFrom, from, lastValueFrom, NEVER, of, throwError, toArray } from 'rxjs'
-import { describe, expect, test } from 'vitest'
+import { describe, expect, test, vi } from 'vitest'
 import { z } from 'zod'
 import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { json, lines, text } from '../../src/index.js'
@@ -14,6 +14,7 @@ import { storedData, WRITE_STREAMS } from './write-streams.js'
 const ARRAY = '[{"n":1},{"n":2}]'
 const ROWS = [{ n: 1 }, { n: 2 }]
 const ARRAY_FILES = [ARRAY, `${ARRAY}\n`, `\ufeff${ARRAY}\r\n\r\n`, `\n ${ARRAY}\n `, '[]\n']
+const ENDED_LATE = { code: 'WAL_INVALID_ENTRY', line: 1, message: expect.stringContaining('Remove its entry') }
 const OTHER_FILES: [string, unknown[]][] = [
   [`${ARRAY}\n${ARRAY}`, [ROWS, ROWS]],
   [`1\n${ARRAY}\n`, [1, ROWS]],
@@ -47,7 +48,24 @@ describe.each(WRITE_STREAMS)('$method() of $role', ({ open, isAtomic }) => {
       await wal.waitForCommit(1)
     }
     expect(await storedData(wal)).toEqual([ROWS])
+    await finished(stream.end(`${ARRAY}\n`))
+    expect(await storedData(wal)).toEqual([ROWS, ROWS])
+  })
+
+  test('accepts a single list whose write has a callback', async () => {
+    const { wal, create } = await open()
+    const stream = create('lines')
+    await new Promise(resolve => stream.write(`${ARRAY}\n`, resolve))
     await finished(stream.end())
+    expect(await storedData(wal)).toEqual([ROWS])
+  })
+
+  test('fails if an input that is only an array ends after its line was stored', async () => {
+    const { wal, create } = await open()
+    const stream = create('lines')
+    stream.write(`${ARRAY}\n`)
+    await wal.waitForCommit(1)
+    await expect(finished(stream.end('\n'))).rejects.toMatchObject(ENDED_LATE)
   })
 
   test('stores a list before the invalid line that follows it', async () => {
@@ -73,6 +91,21 @@ describe('an input that is only an array of objects', () => {
     const onInvalid = (error: { line?: number | undefined }, line: Buffer) => invalid.push([error.line, String(line)])
     await pipeline([`${ARRAY}\n\n`], wal.writable({ input: 'lines', onInvalid }))
     expect([wal.lastIndex, invalid]).toEqual([0, [[1, ARRAY]]])
+  })
+
+  test('fails lines() and appendTo() if it ends after its line was passed on, also with onInvalid', async () => {
+    await using wal = await openMemoryWal({ encoding: json() })
+    const onInvalid = vi.fn()
+    async function* slowFile(linePassedOn: Promise<unknown>): AsyncGenerator<string> {
+      yield `${ARRAY}\n`
+      await linePassedOn
+    }
+
+    const appending = from(slowFile(wal.waitForCommit(1))).pipe(appendTo(wal, { input: 'lines', onInvalid }))
+    await expect(lastValueFrom(appending)).rejects.toMatchObject(ENDED_LATE)
+    const piping = pipeline(slowFile(wal.waitForCommit(2)), lines({ as: 'json', onInvalid }), wal.writable())
+    await expect(piping).rejects.toMatchObject(ENDED_LATE)
+    expect(onInvalid).not.toHaveBeenCalled()
   })
 
   test('is stored if the schema accepts it', async () => {
