@@ -13,7 +13,7 @@ export function differOnlyInGenerated(
   sent: unknown,
   given: unknown,
   rerun: (record: unknown) => unknown,
-  clockFields: Set<string>,
+  clockFields: Map<string, boolean>,
 ): boolean {
   const run = (record: unknown) => attempt(() => rerun(copyOf(record)))
   const source = aligned(given, sent)
@@ -32,32 +32,41 @@ export function differOnlyInGenerated(
   const again = run(given)
   if (again === FAILED) return differences(source, sent).every(path => valueAt(sent, path) !== undefined)
 
-  // What is the same in two runs may only be a time, or a default that is newer than the entry.
-  const steady = paths.filter(path => isSameAt(path, sent, again))
-  const isTimeInBoth = (path: Path) => isTime(valueAt(stored, path)) && isTime(valueAt(sent, path))
-  if (!steady.every(path => isTimeInBoth(path) || valueAt(stored, path) === undefined)) return false
-
   // The schema must fill the fields without the ones that it has dropped. A salted hash of those also differs at each run.
   const refilled = run(withValues(sent, paths, undefined))
   const isRefilled = paths.every(path => valueAt(refilled, path) !== undefined)
-  if (isRefilled && steady.every(path => isSameAt(path, sent, refilled))) return true
 
   // After a rename, the schema rejects its output. But a default gives way to a given value, and a hash does not.
   if (!isRefilled) {
     const withStored = run(withValues(source, paths, stored))
     if (!paths.every(path => isSameAt(path, stored, withStored))) return false
   }
+
+  // What is the same in two runs may be a time, or a default that is newer than the entry.
+  const isDefault = (path: Path) => isRefilled && isSameAt(path, sent, refilled)
+  const isTimeOrNew = (path: Path) =>
+    valueAt(stored, path) === undefined || (isTime(valueAt(stored, path)) && isTime(valueAt(sent, path)))
+  const steady = paths.filter(path => isSameAt(path, sent, again) && !(isDefault(path) && isTimeOrNew(path)))
   if (steady.length === 0) return true
 
-  // A rerun of an import must not wait for each record.
-  const claim = JSON.stringify([steady, convertedFields(source, sent)])
-  if (clockFields.has(claim)) return true
-  waitForClock()
-  const later = run(given)
-  if (later === FAILED || steady.some(path => isSameAt(path, sent, later))) return false
-  if (clockFields.size >= MAX_CLOCK_FIELDS) clockFields.clear()
-  if (claim.length <= MAX_CLAIM_LENGTH) clockFields.add(claim)
-  return true
+  // Anything else must come from the clock. Without a wait, the answer would depend on whether it ticked between the runs.
+  const claim = JSON.stringify([steady, steady.every(isDefault) ? [] : convertedFields(source, sent)])
+  return remembered(clockFields, claim, () => {
+    waitForClock()
+    const later = run(given)
+    return later !== FAILED && steady.every(path => !isSameAt(path, sent, later))
+  })
+}
+
+/** A rerun of an import must not wait for each record. */
+function remembered(answers: Map<string, boolean>, claim: string, check: () => boolean): boolean {
+  const known = answers.get(claim)
+  if (known !== undefined) return known
+
+  const answer = check()
+  if (answers.size >= MAX_CLOCK_FIELDS) answers.clear()
+  if (claim.length <= MAX_CLAIM_LENGTH) answers.set(claim, answer)
+  return answer
 }
 
 /** Senders choose the names of unlisted fields, so these bound the memory. */
