@@ -10,14 +10,21 @@ export type Prototypes = Map<object, object | null>
 /** Everything that is stored in V8's format must come from here, or an earlier version of Node.js may not read it. */
 export function serialize(data: unknown, prototypes?: Prototypes): Buffer {
   const v8 = builtin('v8')
-  // Bun has no DefaultSerializer.
-  if (!prototypes?.size || nameOfFormat(v8.serialize(0)) !== 'structured') return asVersion15(v8.serialize(data))
+  if (!prototypes?.size || !hasSerializerClass()) return asVersion15(v8.serialize(data))
 
   const writer = new v8.DefaultSerializer()
   writer.writeHeader()
   writer.writeValue(data)
   writer.writeValue(prototypes) // It refers to the objects of the first value.
   return asVersion15(writer.releaseBuffer())
+}
+
+let isV8: boolean | undefined
+
+/** Bun has no DefaultSerializer. The answer is kept, because it costs as much as serializing an entry. */
+function hasSerializerClass(): boolean {
+  isV8 ??= nameOfFormat(builtin('v8').serialize(0)) === 'structured'
+  return isV8
 }
 
 /**
