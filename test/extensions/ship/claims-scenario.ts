@@ -1,7 +1,7 @@
 import { setImmediate } from 'node:timers/promises'
 import { expect, vi } from 'vitest'
 import { restoreWal, type ShipOptions, type WalShipper } from '../../../src/extensions/ship/index.js'
-import { startShipper } from '../../../src/extensions/ship/shipping/shipper.js'
+import { startShipper } from '../../../src/extensions/ship/shipping/ship-wal.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { Random } from '../../../src/extensions/testing/simulation/random.js'
 import type { Wal } from '../../../src/index.js'

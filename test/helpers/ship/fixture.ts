@@ -11,7 +11,7 @@ import {
   type ShipOptions,
   type WalShipper,
 } from '../../../src/extensions/ship/index.js'
-import { startShipper } from '../../../src/extensions/ship/shipping/shipper.js'
+import { startShipper } from '../../../src/extensions/ship/shipping/ship-wal.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { ManualClock } from '../manual-clock.js'
 import { type LogOptions, openLog } from '../open-log.js'

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { restoreWal } from '../../../src/extensions/ship/index.js'
-import { startShipper } from '../../../src/extensions/ship/shipping/shipper.js'
+import { startShipper } from '../../../src/extensions/ship/shipping/ship-wal.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { follow } from '../../../src/file-log/follow.js'
 import { type Cursor, text, type Wal, type WalFollower } from '../../../src/index.js'

@@ -2,7 +2,7 @@
 import { setTimeout } from 'node:timers/promises'
 import { decodeHeader, ObjectCodec } from '../../../../src/extensions/ship/archive/object.js'
 import { type ArchiveStore, s3 } from '../../../../src/extensions/ship/index.js'
-import { startShipper } from '../../../../src/extensions/ship/shipping/shipper.js'
+import { startShipper } from '../../../../src/extensions/ship/shipping/ship-wal.js'
 import { openWal, text } from '../../../../src/index.js'
 import { systemClock } from '../../../../src/util/clock.js'
 import { type Command, ERASED_KEY, retention, SECRET, type Setup } from './protocol.js'

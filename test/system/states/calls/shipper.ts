@@ -1,5 +1,5 @@
 import { restoreWal, type WalShipper } from '../../../../src/extensions/ship/index.js'
-import { startShipper } from '../../../../src/extensions/ship/shipping/shipper.js'
+import { startShipper } from '../../../../src/extensions/ship/shipping/ship-wal.js'
 import { SimulatedFileSystem } from '../../../../src/extensions/testing/index.js'
 import { MemoryStore } from '../../../helpers/ship/memory-store.js'
 import type { Write } from '../oracle.js'
