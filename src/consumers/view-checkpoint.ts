@@ -42,7 +42,7 @@ export class ViewCheckpoint<T> implements ViewHold {
   }
 
   recordProgress(): void {
-    this.#state.recordProgress()
+    this.#state.stallTimer.recordProgress()
   }
 
   watch(): void {
@@ -60,6 +60,6 @@ export class ViewCheckpoint<T> implements ViewHold {
 
   async setFailure(failure: ViewFailure | undefined): Promise<void> {
     // A log that has failed has a reason of its own, and the checkpoint may belong to the next writer.
-    if (isWorking(this.#state.log)) await this.#state.setViewFailure(failure)
+    if (isWorking(this.#state.log)) await this.#state.failures.setViewFailure(failure)
   }
 }
