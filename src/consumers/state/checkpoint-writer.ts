@@ -1,6 +1,7 @@
 import { logClosed, WalError } from '../../core/errors.js'
 import type { Position } from '../../core/position.js'
 import { lacksDescriptor } from '../../core/shortage.js'
+import { bestEffort } from '../../util/promises.js'
 import type { Checkpoint } from './checkpoint.js'
 import { DurableLimit, type DurableLimitConfig } from './durable-limit.js'
 import type { StoredRecord } from './stored-record.js'
@@ -51,7 +52,7 @@ export class CheckpointWriter {
   /** Stores the position now, and each later one without waiting for the interval. end() reports an error that lasts. */
   hurry(): void {
     this.#queue.ignoresInterval = true
-    this.flush().catch(() => undefined)
+    void bestEffort(this.flush())
   }
 
   /** Like flush(), but rejects if the log was closed or the consumer deleted before the position was stored. */
@@ -131,7 +132,7 @@ export class CheckpointWriter {
       if (this.#queue.hasEnded || !hasStarted()) return
       this.#stored.refreshIfStale()
       // #write() keeps the error.
-      if (this.#stored.isOutdated) await this.#write(this.#durablePosition(), true).catch(() => undefined)
+      if (this.#stored.isOutdated) await bestEffort(this.#write(this.#durablePosition(), true))
     })
     return hasStarted() && isConflict(this.error) ? this.error : undefined
   }

@@ -10,7 +10,7 @@ export interface Search {
   /** False for the `from` of a consumer. */
   readonly isSeek: boolean
   /** Never rejects. */
-  readonly ended: Promise<void>
+  readonly ended: Promise<unknown>
   /** Set by `Moves.cancel()`. */
   error?: WalError
 }

@@ -2,6 +2,7 @@ import type { LogCursor } from '../../core/backend/cursor.js'
 import type { ReadableLog } from '../../core/backend/log.js'
 import type { WalError } from '../../core/errors.js'
 import type { Clock } from '../../util/clock.js'
+import { bestEffort } from '../../util/promises.js'
 
 interface PositionWaitConfig {
   log: ReadableLog<unknown>
@@ -31,12 +32,10 @@ export class PositionWait {
     this.#config = config
     log.events.on('commit', this.#onCommit)
 
-    void log.follower
-      ?.reachWriter()
-      .catch(() => undefined) // The follower reports its own failure.
-      .then(() => {
-        this.#aheadSince = clock.monotonic()
-      })
+    // The follower reports its own failure.
+    void bestEffort(log.follower?.reachWriter())?.then(() => {
+      this.#aheadSince = clock.monotonic()
+    })
   }
 
   /** For how long the position has been known to be ahead of the log. */

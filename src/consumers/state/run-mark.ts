@@ -1,5 +1,6 @@
 import { RUNNING } from '../../checkpoints/marks.js'
 import type { MarkStore } from '../../core/backend/checkpoint-store.js'
+import { bestEffort } from '../../util/promises.js'
 
 /** Lets the log remember a consumer that has run, but has no checkpoint yet. See checkpoints/marks.ts. */
 export class RunMark {
@@ -9,7 +10,7 @@ export class RunMark {
   /** Whether this process has set the mark. Its write may be pending, or have failed. */
   #isOwn = false
   /** Never rejects. */
-  #queue: Promise<void> = Promise.resolve()
+  #queue: Promise<unknown> = Promise.resolve()
 
   constructor(store: MarkStore, name: string, onError: (error: unknown) => void) {
     this.#store = store
@@ -21,7 +22,7 @@ export class RunMark {
     return this.#isOwn || this.#store.has(this.#mark)
   }
 
-  get settled(): Promise<void> {
+  get settled(): Promise<unknown> {
     return this.#queue
   }
 
@@ -32,7 +33,7 @@ export class RunMark {
   }
 
   /** Waits for the writes, and repeats one that has failed. Never rejects. */
-  flush(): Promise<void> {
+  flush(): Promise<unknown> {
     this.#queue = this.#queue
       .then(() => (this.#isOwn && !this.#store.has(this.#mark) ? this.#store.add(this.#mark) : undefined))
       .catch(this.#onError)
@@ -48,7 +49,7 @@ export class RunMark {
     const wasSet = this.isSet
     this.#isOwn = false
     const removed = this.#queue.then(() => (wasSet ? this.#store.remove(this.#mark) : undefined))
-    this.#queue = removed.catch(() => undefined) // The caller receives the error.
+    this.#queue = bestEffort(removed) // The caller receives the error.
     return removed
   }
 }

@@ -34,7 +34,7 @@ import { onAbort } from '../../../util/abort.js'
 import { pauseOrAbort, systemClock } from '../../../util/clock.js'
 import { keepAliveUntil } from '../../../util/keep-alive.js'
 import { withoutOverrides } from '../../../util/overrides.js'
-import { withClosing } from '../../../util/promises.js'
+import { bestEffort, orUndefined, withClosing } from '../../../util/promises.js'
 import { Archive, archiveRules, storeRule } from '../archive/archive.js'
 import type { RestorePoint } from '../archive/object.js'
 import { commonHistory, type Plan, planFullHistory, truncatePlan } from '../archive/plan.js'
@@ -195,7 +195,7 @@ class Recovery {
     const { log, consumers } = this.#wal.shared?.owned() ?? this.#wal
     if (log.follower !== undefined) return
     // A missing record costs only a warning, so a full disk must not fail the start. The next call tries again.
-    await consumers.viewStarts.record(name, 0).catch(() => undefined)
+    await bestEffort(consumers.viewStarts.record(name, 0))
   }
 
   /**
@@ -422,7 +422,7 @@ class Recovery {
     if (this.#fs === logFs) return
 
     const parent = await withIoErrors('resolving', log.name, () => logFs.realPath!(dirname(log.name)))
-    const manifest = await readManifest(this.#fs, join(parent, basename(log.name))).catch(() => undefined)
+    const manifest = await orUndefined(readManifest(this.#fs, join(parent, basename(log.name))))
     if (manifest?.logId === history.logId) this.#scratch = join(parent, basename(this.#scratch))
   }
 

@@ -1,5 +1,6 @@
 import type { WalInternals } from '../../../core/internals.js'
 import { abortable } from '../../../util/abort.js'
+import { bestEffort } from '../../../util/promises.js'
 import { IndexWaiters } from '../../../util/waiters.js'
 import type { StoreClient } from '../stores/store-client.js'
 import type { WalShipper } from '../types.js'
@@ -51,7 +52,7 @@ export class ShippedWaiters {
     const log = this.#log
     const index = Math.min(this.#awaitedIndex, log.committedIndex, log.lastIndex)
     // Unless the log has failed, an error means that the entry was truncated, or that the log or shipper is closing.
-    if (index > log.durableIndex) await abortable(log.durable(index), signal).catch(() => undefined)
+    if (index > log.durableIndex) await bestEffort(abortable(log.durable(index), signal))
     this.rejectUnshippable()
   }
 }

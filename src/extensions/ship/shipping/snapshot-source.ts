@@ -2,6 +2,7 @@ import { createHash } from 'node:crypto'
 import type { File, FileSystem } from '../../../core/backend/file-system.js'
 import { readFully } from '../../../file-system/transfer.js'
 import { checkSnapshot, readStateOffset } from '../../../segments/snapshots/snapshot-file.js'
+import { bestEffort } from '../../../util/promises.js'
 import type { SnapshotRef } from '../archive/object.js'
 
 export interface SnapshotContent extends Pick<SnapshotRef, 'sha256' | 'savedAt'> {
@@ -64,7 +65,7 @@ export class SnapshotSource {
   /** Closes the file, unless it is being read. */
   release(): void {
     // Nothing was written, so a failed close loses nothing.
-    if (this.#isWaitingForStore) this.close().catch(() => {})
+    if (this.#isWaitingForStore) void bestEffort(this.close())
   }
 
   async close(): Promise<void> {

@@ -8,6 +8,7 @@ import { renameNoReplace } from '../../../file-system/rename-no-replace.js'
 import { syncDirectory } from '../../../file-system/sync-directory.js'
 import { ignoreCannotSync, syncParentDirectory } from '../../../file-system/sync-parent.js'
 import { readFully, writeAndClose } from '../../../file-system/transfer.js'
+import { bestEffort } from '../../../util/promises.js'
 import type { ArchiveStore, StoreCallOptions, StoredObject, StoreGetOptions } from './store.js'
 import { StoreError } from './store.js'
 
@@ -56,7 +57,7 @@ class DirectoryStore implements ArchiveStore {
         await writeAndClose(await fs.open(temporary, 'create'), bytes)
         await renameNoReplace(fs, temporary, path)
       } catch (error) {
-        await fs.unlink(temporary).catch(() => undefined) // Must not mask the original error.
+        await bestEffort(fs.unlink(temporary)) // Must not mask the original error.
         if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error
         await syncDirectory(fs, dirname(path))
         return 'exists'
