@@ -15,12 +15,9 @@ const [, importer] = /```ts\n(.*?)\/\/ Usage/s.exec(
   ingestion.find(section => section.startsWith('From files or a queue'))!,
 )!
 
-// The Outbox recipe refers to the first sample of the webhooks guide.
-const [, webhookSender] = /```ts\n(.*?)```/s.exec(readFileSync(fromRoot('docs/guides/webhooks.md'), 'utf8'))!
-
 const sources = {
   'In-memory view': recipeCode('in-memory-view'),
-  Outbox: webhookSender!.replace('const allowIP', "process.env.ALLOW_IPS = '127.0.0.1'\n$&"),
+  Outbox: recipeCode('webhook-sender').replace('const allowIP', "process.env.ALLOW_IPS = '127.0.0.1'\n$&"),
   Inbox: recipeCode('inbox'),
   'Graceful shutdown': recipeCode('graceful-shutdown'),
   'From files or a queue': importer!,

@@ -11,10 +11,9 @@ import { tempDirectory } from '../helpers/temp-directory.js'
 /** These pages demonstrate a failure. Every other sample must be quiet. */
 const INTENDED_WARNINGS: Record<string, RegExp> = {
   'docs/guides/consumers.md': /^(consumer handler failed|entry dead-lettered)/,
-  'docs/guides/erasing-personal-data.md': /^entry dead-lettered/,
   'docs/guides/testing.md': /^(no space left|disk space available)/,
-  'docs/guides/webhooks.md': /^entry (skipped|dead-lettered)/,
   'examples/recipes/small-log-for-a-sink.ts': /^consumer handler failed/,
+  'examples/recipes/webhook-sender.ts': /^entry (skipped|dead-lettered)/,
 }
 
 /** Tells the reader, and this suite, that a sample cannot be repeated. */
@@ -60,7 +59,7 @@ export function sampleSuite(folder: string, snippets: Snippet[]): void {
   const runnable = snippets.filter(({ run, code }) => run && (HAS_SQLITE || !code.includes('node:sqlite')))
   it.for(runnable)('$name runs and prints the documented output', async (snippet, { skip }) => {
     skip(!CAN_SHARE && snippet.code.includes('shareWal('), 'shareWal() is not supported on Windows')
-    // The sender of the webhooks guide refuses local addresses unless they are listed.
+    // The webhook sender refuses local addresses unless they are listed.
     vi.stubEnv('ALLOW_IPS', '127.0.0.1')
     onTestFinished(() => void vi.unstubAllEnvs())
     const cwd = tempDirectory('sample')

@@ -23,7 +23,7 @@ const STANDALONE: Record<string, RegExp> = {
   '1-pipe-and-tail': /^1 tea\n2 milk\n3 honey\n4 tea\n5 milk\n6 honey\n$/,
   '2-replay': /^From index 5:\n5 kitchen 21\n6 cellar 12\n.*\n5 21\n4 18\n2 21\n1 18\n.*\n6 cellar\n$/,
   '3-rotation': /^receipt 6: tea\n(receipt .*\n){4}segment 1-3\nsegment 4-5\nsegment 6-8\nsegment 9-10\n$/,
-  '4-projection': /^scan 4: .*\nscan 5: .*\nscan 6: .*\n$/,
+  '4-projection': /^tea: 10\nmilk: 2\n$/,
   '6-recorder': /^2010-01-01: 2 readings, mean 4.500 °C\n2010-01-02: 2 readings, .*\n(entry [234]: .*\n){3}$/,
   'projections/sqlite-view': /^apples 10\nbread 2$/m,
   'exactly-once-ingestion/import-flights': /^skipped 20000 and appended 0\n$/,
@@ -109,19 +109,21 @@ it.for(Object.entries(STANDALONE))(
   },
 )
 
-it.for([
-  { name: '4-projection', log: 'data/scans', view: 'pages', rebuilt: /^scan 1: .*scan 12: /s },
-  { name: 'projections/sqlite-view', log: 'data/sales', view: 'sales.db', rebuilt: /^apples 20\nbread 4$/m },
-])('$name refuses a restored log until its view is deleted', async ({ name, log, view, rebuilt }, { skip }) => {
-  skip(!HAS_SQLITE && sourceOf(name).includes('node:sqlite'), 'needs node:sqlite')
-  const cwd = await runAndRestore(name, log)
+it('4-projection continues from the snapshot of a restored log', async () => {
+  const cwd = await runAndRestore('4-projection', 'data/shop')
+  expect(await run('4-projection', cwd)).toBe('tea: 10\nmilk: 2\n')
+})
+
+it.runIf(HAS_SQLITE)('projections/sqlite-view refuses a restored log until its view is deleted', async () => {
+  const name = 'projections/sqlite-view'
+  const cwd = await runAndRestore(name, 'data/sales')
   // These runs append too, so the log first reaches the view's index again, and then passes it.
   await expect(run(name, cwd)).rejects.toThrow('WAL_TRUNCATED')
   await expect(run(name, cwd)).rejects.toThrow('WAL_TRUNCATED')
 
   const data = join(cwd, 'data')
-  for (const file of readdirSync(data)) if (file.startsWith(view)) rmSync(join(data, file), { recursive: true })
-  expect(await run(name, cwd)).toMatch(rebuilt)
+  for (const file of readdirSync(data)) if (file.startsWith('sales.db')) rmSync(join(data, file), { recursive: true })
+  expect(await run(name, cwd)).toMatch(/^apples 20\nbread 4$/m)
 })
 
 it.each(['recipes/encryption', 'recipes/raft'])('%s starts afresh on a second run', async name => {
@@ -137,13 +139,6 @@ it.runIf(HAS_SQLITE)('projections/sqlite-view does not count a deletion as a sal
   await wal.deleteKey('customer-7', { type: 'Erased' })
   await wal.close()
   expect(await run('projections/sqlite-view', cwd)).toContain('apples 6\nbread 1\n')
-})
-
-it('4-projection writes the last status of each parcel', async () => {
-  const cwd = workingDirectory()
-  await run('4-projection', cwd)
-  const pages = [1, 2].map(parcel => readFileSync(join(cwd, `data/pages/${parcel}.txt`), 'utf8'))
-  expect(pages).toEqual(['delivered', 'shipped'])
 })
 
 it('integrations/emmett lists the confirmed guests after a restart', async () => {
