@@ -28,7 +28,7 @@ export function renderPage(calls: Calls): string {
     section: COMMON,
     calls: [],
   }))
-  const parts = [INTRODUCTION, `## ${COMMON}`, 'The sections below say which calls take these.', table(rows, [])]
+  const parts = [INTRODUCTION, `## ${COMMON}`, table(rows, [])]
   for (const section of SECTIONS) parts.push(...renderSection(section, calls, rows))
   return `${parts.join('\n\n')}\n`
 }

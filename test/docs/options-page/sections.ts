@@ -95,9 +95,6 @@ export const SECTIONS: Section[] = [
   {
     title: 'Snapshots',
     calls: ['snapshotStore', 'snapshots.prune'],
-    note: `Truncate the log only up to the \`retainFrom\` that \`prune()\` returns, which is the first entry that the remaining snapshots need.
-A store in \`<log>/snapshots/\` [holds](../guides/retention.md#holds) the entries after its newest usable snapshot, but not against a retention limit or \`compact()\`. A store elsewhere holds nothing.
-After \`truncateAfter()\` or \`reset()\`, load the state again, or the next snapshot would keep the effects of the removed entries.`,
   },
   { title: 'Aggregates', calls: ['aggregates', 'aggregate.update', 'command', 'commandContext.append'] },
   { title: 'Truncating', calls: ['wal.truncateBefore'] },
