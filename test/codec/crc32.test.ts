@@ -1,8 +1,8 @@
 import { crc32 as reference } from 'node:zlib'
-import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { crc32, crc32Before } from '../../src/codec/bytes/crc32.js'
 import { indexSeed, invertIndexSeed } from '../../src/codec/bytes/u64.js'
+import fc from '../helpers/fast-check.js'
 
 test('computes the CRC-32 (IEEE) check value', () => {
   expect(crc32(Buffer.from('123456789'), 0, 9)).toBe(0xcbf43926)

@@ -1,4 +1,3 @@
-import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { crc32 } from '../../src/codec/bytes/crc32.js'
 import { allocateMemory, EntryPositions, startScan, type Window } from '../../src/codec/bytes/memory.js'
@@ -22,6 +21,7 @@ import { walkEntries } from '../../src/integrity/salvage.js'
 import { auditContent } from '../../src/segments/reading/audit.js'
 import { scanSegment } from '../../src/segments/reading/scan.js'
 import type { Walk } from '../../src/segments/reading/window.js'
+import fc from '../helpers/fast-check.js'
 import { formats, headerFor, segmentBytes } from '../helpers/segments/segment-bytes.js'
 
 /** The seed is fixed for reproducibility. Environment variables override it and the number of runs. */

@@ -1,4 +1,3 @@
-import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import {
   type DurableWatermark,
@@ -9,6 +8,7 @@ import {
   type Manifest,
 } from '../../src/codec/metadata/manifest.js'
 import { TWO_SLOT_PAYLOAD_MAX_BYTES } from '../../src/file-system/two-slot-file.js'
+import fc from '../helpers/fast-check.js'
 
 const count = fc.maxSafeNat()
 const hex = (bytes: number) =>

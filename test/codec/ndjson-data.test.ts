@@ -1,6 +1,6 @@
-import fc from 'fast-check'
 import { expect, it } from 'vitest'
 import { type DataKey, dataMember, decodeData } from '../../src/codec/ndjson/data.js'
+import fc from '../helpers/fast-check.js'
 
 const keyOf = (member: string) => Object.keys(JSON.parse(`{${member}}`))[0] as DataKey
 

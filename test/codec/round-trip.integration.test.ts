@@ -1,4 +1,3 @@
-import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { createFormat } from '../../src/codec/create-format.js'
 import type { Format, FormatName } from '../../src/codec/record/format.js'
@@ -11,6 +10,7 @@ import {
   startSegmentScan,
   walkSegment,
 } from '../../src/segments/reading/scan.js'
+import fc from '../helpers/fast-check.js'
 import { formats, headerFor } from '../helpers/segments/segment-bytes.js'
 import { commits, entry, runWalkInMemory, write } from '../helpers/segments/written-segment.js'
 

@@ -1,9 +1,9 @@
-import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { ENTRY_HEADER_BYTES, visitKeys as visitStoredKeys } from '../../src/codec/binary/entry.js'
 import { allocateMemory, EntryPositions } from '../../src/codec/bytes/memory.js'
 import { FLAG_HAS_FIRST_VERSION, FLAG_HAS_KEY } from '../../src/codec/record/format.js'
 import { splitPayload, storedPayload } from '../../src/codec/record/stored-payload.js'
+import fc from '../helpers/fast-check.js'
 
 /** The keys that the fast path finds in one entry, or undefined if it declines. */
 function visitKeys(stored: Buffer, flags: number) {

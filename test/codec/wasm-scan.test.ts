@@ -1,9 +1,9 @@
-import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { BinaryFormat } from '../../src/codec/binary/binary.js'
 import { allocateMemory, EntryPositions, startScan } from '../../src/codec/bytes/memory.js'
 import { wasmCodec } from '../../src/codec/bytes/wasm.js'
 import { FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION } from '../../src/codec/record/format.js'
+import fc from '../helpers/fast-check.js'
 import { headerFor } from '../helpers/segments/segment-bytes.js'
 
 const header = headerFor('binary')

@@ -1,6 +1,6 @@
-import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { decideRetention, type RetentionInput } from '../../src/file-log/retention-policy.js'
+import fc from '../helpers/fast-check.js'
 
 interface FakeSegment {
   lastIndex: number

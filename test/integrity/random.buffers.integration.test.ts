@@ -1,6 +1,6 @@
-import fc from 'fast-check'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { repairWal, verifyWal } from '../../src/extensions/admin/index.js'
+import fc from '../helpers/fast-check.js'
 import { directory, openBytes } from '../helpers/open-log.js'
 import { closedImage, type Files, type Image, killedImage, restore, withFile } from '../helpers/segments/image.js'
 import { readAll } from '../helpers/small-log.js'

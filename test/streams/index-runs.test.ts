@@ -1,6 +1,6 @@
-import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { IndexRuns } from '../../src/streams/index-runs.js'
+import fc from '../helpers/fast-check.js'
 
 test('IndexRuns queues ascending indexes with arbitrary gaps', () => {
   fc.assert(

@@ -1,9 +1,9 @@
 import type { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
-import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { bytes, type Encoding, json, lines, text, type WalError, type WalOptions } from '../../src/index.js'
+import fc from '../helpers/fast-check.js'
 import { CAN_SHARE } from '../helpers/platform.js'
 import { openInRole, type Role } from '../helpers/shared/roles.js'
 

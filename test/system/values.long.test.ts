@@ -1,6 +1,5 @@
 /* Never acknowledge what cannot be read: a value is either refused, or works everywhere that it can end up. */
 import { pipeline } from 'node:stream/promises'
-import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { isBuiltIn } from '../../src/codec/encodings/built-in.js'
 import { MAX_DEPTH } from '../../src/core/depth.js'
@@ -17,7 +16,7 @@ import {
   type Wal,
 } from '../../src/index.js'
 import { deadLetterAll } from '../helpers/dead-letters.js'
-import '../helpers/fast-check.js'
+import fc from '../helpers/fast-check.js'
 import { IS_SOAK } from '../helpers/tier.js'
 
 const MAX_ENTRY_BYTES = 64 << 10

@@ -1,6 +1,6 @@
-import fc from 'fast-check'
 import { expect, it } from 'vitest'
 import { LruMap } from '../../src/util/lru-map.js'
+import fc from '../helpers/fast-check.js'
 
 it('behaves like a Map whose keys move to the end when they are used', () => {
   const keys = [0, 1, 2, 3, 4]

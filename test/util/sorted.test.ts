@@ -1,6 +1,6 @@
-import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { sortedDistinct } from '../../src/util/sorted.js'
+import fc from '../helpers/fast-check.js'
 
 test('sortedDistinct() equals sorting all pages and removing repeats', () => {
   const pages = fc.array(fc.uniqueArray(fc.string({ unit: fc.constantFrom('a', 'b', '😀', 'ｚ'), maxLength: 3 })))

@@ -1,6 +1,6 @@
 // Random programs in which two views keep and change their payloads beside a running consumer, through restarts, kills and
 // power losses. A state has a hash chain, so a skipped, repeated, reordered or changed entry shows.
-import fc from 'fast-check'
+
 import { firstValueFrom } from 'rxjs'
 import { describe, expect, test } from 'vitest'
 import { BUILT_IN_NAMES, builtIn } from '../../../src/codec/encodings/built-in.js'
@@ -8,6 +8,7 @@ import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { type Encoding, type Entry, openWal, structured } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
+import fc from '../../helpers/fast-check.js'
 import { turns } from '../../helpers/waiting.js'
 
 /** How a number is carried in the payloads of an encoding. */

@@ -1,10 +1,10 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
-import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { File, FileSystem, OpenMode } from '../../../src/core/backend/file-system.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { nodeFileSystem } from '../../../src/file-system/node.js'
+import fc from '../../helpers/fast-check.js'
 import { IS_LINUX, IS_WINDOWS } from '../../helpers/platform.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 

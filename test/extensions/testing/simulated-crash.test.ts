@@ -1,7 +1,7 @@
-import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import type { File } from '../../../src/core/backend/file-system.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
+import fc from '../../helpers/fast-check.js'
 
 const SEEDS = 400
 const SECTOR = 512

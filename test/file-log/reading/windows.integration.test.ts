@@ -1,4 +1,3 @@
-import fc from 'fast-check'
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { BinaryFormat } from '../../../src/codec/binary/binary.js'
 import type { ScanState } from '../../../src/codec/bytes/memory.js'
@@ -7,6 +6,7 @@ import type { Entry } from '../../../src/core/types/entries.js'
 import type { WalFollower } from '../../../src/core/types/log.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal } from '../../../src/index.js'
+import fc from '../../helpers/fast-check.js'
 import { type BytesWal, openBytes } from '../../helpers/open-log.js'
 import { SMALL } from '../../helpers/tuning.js'
 

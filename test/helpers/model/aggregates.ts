@@ -1,10 +1,10 @@
-import fc from 'fast-check'
 import { expect } from 'vitest'
 import { json } from '../../../src/codec/encodings/encoding.js'
 import type { EntryMetadata } from '../../../src/core/types/entries.js'
 import type { Wal } from '../../../src/core/types/log.js'
 import { aggregates } from '../../../src/event-sourcing/aggregates/aggregates.js'
 import { command } from '../../../src/event-sourcing/aggregates/command.js'
+import fc from '../fast-check.js'
 
 /** `saw` is the state that the command decided on. */
 export type Event = { id: string; saw?: string; bad?: bigint }

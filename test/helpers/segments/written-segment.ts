@@ -1,4 +1,3 @@
-import fc from 'fast-check'
 import { expect } from 'vitest'
 import { allocateMemory } from '../../../src/codec/bytes/memory.js'
 import {
@@ -11,6 +10,7 @@ import {
 import { storedPayload } from '../../../src/codec/record/stored-payload.js'
 import { encodeHeaders } from '../../../src/core/entry.js'
 import type { Walk, WindowRequest } from '../../../src/segments/reading/window.js'
+import fc from '../fast-check.js'
 import { headerFor } from './segment-bytes.js'
 
 export interface EntrySpec {

@@ -1,6 +1,6 @@
-import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { HistogramRecorder } from '../../../src/log/writing/histogram.js'
+import fc from '../../helpers/fast-check.js'
 
 function record(values: readonly number[]) {
   const recorder = new HistogramRecorder()

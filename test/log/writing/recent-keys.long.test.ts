@@ -1,5 +1,5 @@
 /* A writer remembers the versions of recent keys. They must always agree with the key index, which readers use. */
-import fc from 'fast-check'
+
 import { expect, onTestFinished, test, vi } from 'vitest'
 import type { Log } from '../../../src/core/backend/log.js'
 import { internalsOf } from '../../../src/core/internals.js'
@@ -7,6 +7,7 @@ import { resize } from '../../../src/core/tuning.js'
 import type { Wal } from '../../../src/core/types/log.js'
 import { DiskSwitch } from '../../../src/extensions/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
+import fc from '../../helpers/fast-check.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { openLog } from '../../helpers/open-log.js'
 import { until, walError } from '../../helpers/waiting.js'

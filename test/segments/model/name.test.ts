@@ -1,6 +1,6 @@
-import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { classifyNames, indexName, parseSegmentName, segmentName } from '../../../src/segments/model/name.js'
+import fc from '../../helpers/fast-check.js'
 
 const number = fc.integer({ min: 1, max: Number.MAX_SAFE_INTEGER })
 

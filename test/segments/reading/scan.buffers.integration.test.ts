@@ -1,8 +1,8 @@
-import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { viewMemory } from '../../../src/codec/bytes/memory.js'
 import { createFormat } from '../../../src/codec/create-format.js'
 import { scanSegment } from '../../../src/segments/reading/scan.js'
+import fc from '../../helpers/fast-check.js'
 import { formats, headerFor } from '../../helpers/segments/segment-bytes.js'
 import { commits, type EntrySpec, runWalkInMemory, write } from '../../helpers/segments/written-segment.js'
 

@@ -1,8 +1,8 @@
-import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { verifyWal } from '../../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal } from '../../../src/index.js'
+import fc from '../../helpers/fast-check.js'
 import { type BytesWal, directory, openBytes } from '../../helpers/open-log.js'
 
 /** Sizes near the read windows and the commit size limit. */

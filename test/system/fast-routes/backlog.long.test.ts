@@ -1,5 +1,5 @@
 /* A read model's run joins the chunks of a backlog, and decodes each entry only when it applies it. */
-import fc from 'fast-check'
+
 import { expect, test, vi } from 'vitest'
 import { internalsOf } from '../../../src/core/internals.js'
 import { keepView } from '../../../src/event-sourcing/projections/keep-view.js'
@@ -7,6 +7,7 @@ import type { View } from '../../../src/event-sourcing/projections/view.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { type Entry, json, type Wal } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
+import fc from '../../helpers/fast-check.js'
 import { openLog } from '../../helpers/open-log.js'
 import { useTuning } from '../../helpers/use-tuning.js'
 import { walError } from '../../helpers/waiting.js'

@@ -1,5 +1,5 @@
 /* A scan verifies many whole commits in one WebAssembly call. It must end as one that takes them one by one. */
-import fc from 'fast-check'
+
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { BinaryFormat } from '../../../src/codec/binary/binary.js'
 import { crc32 } from '../../../src/codec/bytes/crc32.js'
@@ -15,6 +15,7 @@ import { indexSeed } from '../../../src/codec/bytes/u64.js'
 import { wasmCodec } from '../../../src/codec/bytes/wasm.js'
 import { FLAG_ENDS_BATCH } from '../../../src/codec/record/format.js'
 import { resize, type Sizes } from '../../../src/core/tuning.js'
+import fc from '../../helpers/fast-check.js'
 import { headerFor } from '../../helpers/segments/segment-bytes.js'
 
 const header = headerFor('binary')

@@ -1,11 +1,12 @@
 /* A follower's tail reads a new commit at once, into a buffer that it reuses. `inlineIo: false` selects the general code. */
-import fc from 'fast-check'
+
 import { expect, test } from 'vitest'
 import { internalsOf } from '../../../src/core/internals.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import type { FileLog } from '../../../src/file-log/file-log.js'
 import { follow } from '../../../src/file-log/follow.js'
 import { bytes, type Encoding, text, type Wal } from '../../../src/index.js'
+import fc from '../../helpers/fast-check.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { directory, openLog } from '../../helpers/open-log.js'
 import { turns } from '../../helpers/waiting.js'

@@ -1,5 +1,5 @@
-import fc from 'fast-check'
 import type { EntryInput } from '../../../src/core/types/entries.js'
+import fc from '../../helpers/fast-check.js'
 
 /** Keys on both sides of each condition that selects a route: ASCII, escapes in JSON, and the longest. */
 export const keys = fc.oneof(

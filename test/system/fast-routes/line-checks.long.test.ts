@@ -2,7 +2,6 @@
 import { isUtf8 } from 'node:buffer'
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
-import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { jsonChecker } from '../../../src/codec/encodings/plain-json.js'
 import { repeatsName } from '../../../src/codec/encodings/repeated-name.js'
@@ -10,6 +9,7 @@ import { VerbatimLine } from '../../../src/codec/encodings/verbatim.js'
 import { json, type WalError } from '../../../src/index.js'
 import { LineSplitter } from '../../../src/streams/line-splitter.js'
 import { VerbatimSplitter } from '../../../src/streams/verbatim-splitter.js'
+import fc from '../../helpers/fast-check.js'
 import { openLog } from '../../helpers/open-log.js'
 
 function jsonWith(accepts: (value: { n: number }) => boolean) {

@@ -1,5 +1,5 @@
 /* Most JSON lines skip the parser or the exact check of numbers. Each must get the verdict of the general code. */
-import fc from 'fast-check'
+
 import { expect, test } from 'vitest'
 import { JSON_BYTES } from '../../../src/codec/bytes/wasm.js'
 import { jsonChecker } from '../../../src/codec/encodings/plain-json.js'
@@ -9,6 +9,7 @@ import type { VerbatimLine } from '../../../src/codec/encodings/verbatim.js'
 import { MAX_DEPTH } from '../../../src/core/depth.js'
 import type { WalError } from '../../../src/index.js'
 import { VerbatimSplitter } from '../../../src/streams/verbatim-splitter.js'
+import fc from '../../helpers/fast-check.js'
 import { IS_SOAK } from '../../helpers/tier.js'
 
 const RUNS = IS_SOAK ? 5000 : 100

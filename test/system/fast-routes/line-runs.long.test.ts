@@ -1,10 +1,10 @@
 /* Entries of plain JSON become lines in WebAssembly. A filter selects the general route, which must emit the same. */
 import type { Readable } from 'node:stream'
 import { setImmediate as nextTurn } from 'node:timers/promises'
-import fc from 'fast-check'
 import { afterEach, expect, test, vi } from 'vitest'
 import { JSON_BYTES, wasmCodec } from '../../../src/codec/bytes/wasm.js'
 import { bytes, json, type WalError } from '../../../src/index.js'
+import fc from '../../helpers/fast-check.js'
 import { openLog } from '../../helpers/open-log.js'
 import { entries, rarely } from './inputs.js'
 

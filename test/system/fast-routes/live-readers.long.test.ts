@@ -1,8 +1,8 @@
 /* Live readers share the parsed entries of a commit. None may see what another has done to its own. */
 import type { Readable } from 'node:stream'
-import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { type Entry, json } from '../../../src/index.js'
+import fc from '../../helpers/fast-check.js'
 import { openLog } from '../../helpers/open-log.js'
 import { turns } from '../../helpers/waiting.js'
 import { entries } from './inputs.js'

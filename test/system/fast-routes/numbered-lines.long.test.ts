@@ -1,9 +1,9 @@
 /* The lines that follow an admitted one take acceptNumbered(). A line that is written alone takes the general route. */
 import { pipeline } from 'node:stream/promises'
-import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { systemClock } from '../../../src/util/clock.js'
+import fc from '../../helpers/fast-check.js'
 import { openLog } from '../../helpers/open-log.js'
 import { useTuning } from '../../helpers/use-tuning.js'
 import { entries, producerIds } from './inputs.js'

@@ -1,5 +1,5 @@
 /* Readers, key tables and producer replays skip what they do not need. Their answers must not show it. */
-import fc from 'fast-check'
+
 import { expect, test } from 'vitest'
 import { cursorForCopy, type ReadableLog } from '../../../src/core/backend/log.js'
 import { copyEntry, type StoredEntry, verbatimInput } from '../../../src/core/entry.js'
@@ -8,6 +8,7 @@ import { entryProducer } from '../../../src/core/keys.js'
 import type { Entry } from '../../../src/core/types/entries.js'
 import type { Wal } from '../../../src/core/types/log.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import fc from '../../helpers/fast-check.js'
 import { openLog } from '../../helpers/open-log.js'
 import { useTuning } from '../../helpers/use-tuning.js'
 import { entries, producerIds, rarely } from './inputs.js'

@@ -1,8 +1,9 @@
 /* A follower verifies only the slots that have changed since its last read. */
-import fc from 'fast-check'
+
 import { expect, test } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { TWO_SLOT_FILE_BYTES, TwoSlotFile, TwoSlotReader } from '../../../src/file-system/two-slot-file.js'
+import fc from '../../helpers/fast-check.js'
 
 const MAGIC = 'WALRUSMF'
 const step = fc.record({

@@ -1,10 +1,10 @@
 /* Damages one place of a segment, and compares a loop over getSync() with that of a log that cannot read ahead. */
 import { readFileSync, rmSync, writeFileSync } from 'node:fs'
-import fc from 'fast-check'
 import { expect, onTestFinished, test } from 'vitest'
 import { followWal, text, type WalError, type WalFollower, type WalOptions } from '../../../src/index.js'
 import { failReads } from '../../helpers/bad-sector.js'
 import { isGzip } from '../../helpers/compressed.js'
+import fc from '../../helpers/fast-check.js'
 import { openLog } from '../../helpers/open-log.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
 import { IS_SOAK } from '../../helpers/tier.js'
