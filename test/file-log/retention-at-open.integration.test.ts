@@ -93,14 +93,17 @@ async function fill(directory: string, options: WalOptions, keyCount: number): P
 const templates = tempDirectory('retention-templates')
 afterAll(() => rmSync(templates, { recursive: true }))
 
-/** Returns an open log that has no background work left. Filling one is slow, so each kind is filled once, and copied. */
-async function createLog(directory: string, options: WalOptions, keyCount: number): Promise<Wal<string>> {
+const contentsByTemplate = new Map<string, Awaited<ReturnType<typeof contentsOf>>>()
+
+/** Returns an open log that has no background work left, and its contents. Each kind is filled and read once, and copied. */
+async function createLog(directory: string, options: WalOptions, keyCount: number) {
   const template = join(templates, [...Object.values(options), keyCount].join('-'))
   if (!existsSync(template)) await fill(template, options, keyCount)
   cpSync(template, directory, { recursive: true })
   const wal = await openLog(directory, options)
   await wal.append('last')
-  return wal
+  if (!contentsByTemplate.has(template)) contentsByTemplate.set(template, await contentsOf(wal))
+  return { wal, contents: contentsByTemplate.get(template)! }
 }
 
 async function contentsOf(wal: Wal<string>) {
@@ -144,8 +147,7 @@ describe('opening a log that is within its limits changes no entry', () => {
       const options = { segmentMaxBytes: 512 << 10, compression }
       const target = join(root, 'target')
 
-      const source = await createLog(join(root, 'source'), options, keyCount)
-      const expected = await contentsOf(source)
+      const { wal: source, contents: expected } = await createLog(join(root, 'source'), options, keyCount)
       const retention = LIMITS[limit]!(source)
       await ORIGINS[origin]!(source, target, options).finally(() => source.close())
 
