@@ -53,8 +53,8 @@ const TESTS = {
     commands: [compile('mutants'), 'build/mutants/test/system/mutants/main.js'],
   },
   'slow-machine': {
-    about: 'The tests of `npm test`, with late fsyncs and a stalling event loop',
-    commands: [BUILD, `${VITEST} --project unit`],
+    about: 'The unit tests, with late fsyncs and a stalling event loop: [FILE...]',
+    commands: [BUILD, `${VITEST} --project unit* --exclude **/*.long.test.ts`],
     // The workers mostly sleep.
     env: { WALRUS_SLOW_MACHINE: '1', VITEST_MAX_WORKERS: '12' },
   },

@@ -8,8 +8,8 @@ const { setTimeout, clearTimeout } = require('node:timers')
 const { random } = Math
 const now = performance.now.bind(performance)
 
-/** Exceeds the default of `slowSyncMs`, and the many intervals of one second. */
-const longDelayMs = () => 1100 + 900 * random()
+/** Exceeds the default of `slowSyncMs`, and the many intervals and waits of up to three seconds. */
+const longDelayMs = () => 3100 + 400 * random()
 
 let timer
 let gapMs
