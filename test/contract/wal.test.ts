@@ -1,15 +1,10 @@
 import { describe } from 'vitest'
-import { realFixtures, simulatedFixtures } from '../helpers/log-fixture.js'
+import { realFixtures } from '../helpers/log-fixture.js'
 import { idleCursorSuite } from './follow-suite.js'
-import { basicSuites, faultSuites, oneKeySuites } from './suites.js'
+import { basicSuites } from './suites.js'
 
-// wal.integration.test.ts runs the same suites in the remaining configurations.
+// faults.test.ts adds the suites that need a simulated disk, and wal.integration.test.ts the remaining configurations.
 describe('real file system', () => {
   basicSuites(realFixtures())
   idleCursorSuite(realFixtures())
-})
-
-describe('simulated disk', () => {
-  faultSuites(simulatedFixtures())
-  oneKeySuites(simulatedFixtures())
 })

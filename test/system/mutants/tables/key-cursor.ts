@@ -4,7 +4,10 @@ const CURSOR = 'src/log/reading/key-cursor.ts'
 const QUEUE = 'src/log/reading/key-queue.ts'
 
 const EDGE_CASES = ['test/file-log/keys/key-cursor.test.ts']
-const READS = { suites: ['test/contract/wal.test.ts'], tests: 'reading by key|a key cursor' }
+const READS = {
+  suites: ['test/contract/wal.test.ts', 'test/contract/faults.test.ts'],
+  tests: 'reading by key|a key cursor',
+}
 
 export const KEY_CURSOR: readonly Mutant[] = [
   {

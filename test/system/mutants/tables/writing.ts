@@ -15,6 +15,7 @@ export const WRITING: readonly Mutant[] = [
     to: 'FLAG_ENDS_BATCH',
     suites: [
       'test/contract/wal.test.ts',
+      'test/contract/faults.test.ts',
       'test/contract/wal.integration.test.ts',
       'test/file-log/reading/slices.test.ts',
     ],
@@ -40,6 +41,7 @@ export const WRITING: readonly Mutant[] = [
     to: '',
     suites: [
       'test/contract/wal.test.ts',
+      'test/contract/faults.test.ts',
       'test/contract/wal.integration.test.ts',
       'test/system/guard/calls.integration.test.ts',
     ],
