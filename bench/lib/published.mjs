@@ -2,6 +2,7 @@
 
 /** The results page, by heading. A row belongs here if a user could choose a store by it, whether we win or lose. */
 export const SECTIONS = {
+  'The pipeline': ['unique-random', 'unique-rising', 'payments-unique', 'payments-bulk', 'payments-live'],
   'Against other logs': [
     'logs-syncs',
     'logs-callers',
@@ -32,7 +33,6 @@ export const SECTIONS = {
   'A buffer for PostgreSQL, against an outbox table': ['buffer-steady', 'buffer-drain'],
   'Forwarding and following': ['forward-memory', 'forward-small-heap', 'follower-quiet'],
   'Memory, start and size': ['service-memory', 'service-memory-long', 'recovery', 'disk', 'disk-gzip'],
-  "The README's program and its twin": ['payments-bulk', 'payments-live'],
   'The recorder example and its twins': ['recorder-year', 'recorder-months'],
   'Two programs and their twins on SQLite': ['intake-steady', 'intake-pressure'],
   'Replicated on JetStream': [
@@ -49,16 +49,9 @@ export const PUBLISHED = Object.values(SECTIONS).flat()
 
 /** The README's table, by workload. It must keep rows that walrus-wal loses. */
 export const README_ROWS = {
-  'payments-bulk': 'The program of "Record a stream", with a million payments',
-  'payments-live': 'The same with a live source, against a peer that is batched by hand',
+  'unique-random': 'A pipeline with `uniqueBy`, for a million lines with random ids',
+  'payments-unique': 'The program of "Record a stream", for a million payments with rising ids',
   'logs-callers': 'Durable appends from 64 callers',
-  'logs-grouped': 'The same, with peers batched by hand',
   'logs-lone': 'Durable appends from one caller, synchronous in the peer',
-  'trickle-unrelated': 'An unrelated request beside 1,000 appends a second, with 2 ms syncs that block the peer',
-  'shop-busy': "1,000 orders that check the stock with a view's `update()`, from 50 callers",
-  'shop-lone': 'The same from one caller',
-  'shop-memory': 'Peak memory of that shop with 50 callers, including Node.js',
-  'logs-first-pass': 'Replay of 100 MB, without checksums in the peer',
   'service-memory': 'Peak memory of a whole service, after 5,000 uploads',
-  'service-memory-long': 'The same after 40,000 uploads',
 }

@@ -26,6 +26,7 @@ const contender = (program, input) => context => {
 }
 
 const BULK = { count: 1_000_000 }
+const UNIQUE = { ...BULK, hasIds: true }
 const LIVE = { count: 4000, everyMs: 1 }
 
 const common = {
@@ -36,8 +37,14 @@ const common = {
 
 export const payments = [
   {
+    name: 'payments-unique',
+    title: "The README's pipeline with `uniqueBy` and a view, for a million payments",
+    ...common,
+    contenders: { 'walrus-wal': contender('walrus.mjs', UNIQUE), SQLite: contender('sqlite.mjs', UNIQUE) },
+  },
+  {
     name: 'payments-bulk',
-    title: "The README's pipeline with a view, for a million payments",
+    title: 'The same without ids, where a payment is a number',
     ...common,
     contenders: { 'walrus-wal': contender('walrus.mjs', BULK), SQLite: contender('sqlite.mjs', BULK) },
   },

@@ -11,4 +11,11 @@ async function* livePayments(count, everyMs) {
   for (const cents of payments(count)) yield await sleep(everyMs, cents)
 }
 
-export const sourceOf = ({ count, everyMs }) => (everyMs ? livePayments(count, everyMs) : payments(count))
+function* paymentsWithIds(count) {
+  for (let i = 0; i < count; i++) yield { id: `pay-${i + 1}`, cents: centsOf(i) }
+}
+
+export function sourceOf({ count, everyMs, hasIds }) {
+  if (hasIds) return paymentsWithIds(count)
+  return everyMs ? livePayments(count, everyMs) : payments(count)
+}

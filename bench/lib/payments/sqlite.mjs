@@ -17,9 +17,9 @@ db.exec(`
   PRAGMA journal_mode = WAL;
   PRAGMA synchronous = FULL;
   BEGIN;
-  CREATE TABLE payments (id INTEGER PRIMARY KEY, json);
+  CREATE TABLE payments (${config.hasIds ? 'id TEXT NOT NULL UNIQUE' : 'id INTEGER PRIMARY KEY'}, json);
   CREATE TABLE total (id INTEGER PRIMARY KEY, sum)`)
-const insert = db.prepare('INSERT INTO payments (json) VALUES (?)')
+const insert = db.prepare(config.hasIds ? 'INSERT OR IGNORE INTO payments VALUES (?, ?)' : 'INSERT INTO payments (json) VALUES (?)')
 const putTotal = db.prepare('REPLACE INTO total VALUES (1, ?)')
 
 let sum = 0
@@ -37,9 +37,15 @@ function scheduleCommit() {
   else setTimeout(commit, config.commitMs)
 }
 
-function write(cents, _, done) {
-  insert.run(JSON.stringify(cents))
-  sum += cents
+/** Returns what the payment adds to the sum. */
+function store(payment) {
+  if (config.hasIds) return insert.run(payment.id, JSON.stringify(payment)).changes * payment.cents
+  insert.run(JSON.stringify(payment))
+  return payment
+}
+
+function write(payment, _, done) {
+  sum += store(payment)
   uncommitted++
   if (config.everyMs && uncommitted === 1) scheduleCommit()
   if (uncommitted === BULK_PAYMENTS) commit()
