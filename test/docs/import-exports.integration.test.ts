@@ -1,11 +1,12 @@
-// Runs the ingestion guide's import of CSV exports, with a minimal parser in place of csv-parse.
+// Runs the example that imports CSV exports, with a minimal parser in place of csv-parse.
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
 import { range } from '../helpers/log-fixture.js'
 import { startProgram } from '../helpers/program.js'
+import { readProjectFile } from '../helpers/project-files.js'
 import { replaceOnce } from '../helpers/replace.js'
-import { sample, writeProgram } from '../helpers/samples/programs.js'
+import { writeProgram } from '../helpers/samples/programs.js'
 
 const [DAYS, ROWS_PER_DAY] = [16, 300]
 
@@ -25,7 +26,7 @@ function exportOf(day: number): string {
 }
 
 it('keeps an exact total of overlapping exports in a bounded log, through kills and a rerun', async () => {
-  const code = sample('guides/exactly-once-ingestion.md', 'csv-parse')
+  const code = readProjectFile(join('examples', 'exactly-once-ingestion/import-exports.ts'))
   const bounded = replaceOnce(replaceOnce(code, '64 * 2 ** 20', '2 ** 19'), 'const total =', KILL)
   const cwd = writeProgram(replaceOnce(bounded, "import { parse } from 'csv-parse/sync'", PARSER))
   mkdirSync(join(cwd, 'exports'))
