@@ -1,18 +1,16 @@
 // Which command runs which test file. docs/internals/testing.md describes the tiers.
 
 /** `npm test` runs every file in these folders that is not named `*.long.test.ts` or `*.integration.test.ts`. */
-export const QUICK_FOLDERS = ['test/codec', 'test/golden', 'test/segments', 'test/streams', 'test/util']
+export const QUICK_FOLDERS = ['test/codec', 'test/golden', 'test/segments', 'test/streams']
 
 /** Of each other part, it runs a sample. `npm run test:long` runs all remaining unit tests. */
 export const QUICK_FILES = [
-  'test/api/raft.test.ts',
   'test/api/transaction.test.ts',
   'test/checkpoints/checkpoint-files.test.ts',
-  'test/cli/append.test.ts',
+  'test/cli/append-unique-by.test.ts',
   'test/cli/parse.test.ts',
   'test/cli/reference.test.ts',
   'test/consumers/consumer.buffers.test.ts',
-  'test/consumers/retention.buffers.test.ts',
   'test/consumers/retries.test.ts',
   'test/contract/wal.test.ts',
   'test/conventions.test.ts',
@@ -27,22 +25,22 @@ export const QUICK_FILES = [
   'test/docs/readme.test.ts',
   'test/entry-points.test.ts',
   'test/event-sourcing/aggregates/command.test.ts',
-  'test/event-sourcing/projections/project.test.ts',
+  'test/event-sourcing/projections/start-during-retention.test.ts',
   'test/event-sourcing/snapshots/in-a-log.test.ts',
-  'test/event-sourcing/views/update.test.ts',
+  'test/event-sourcing/views/payloads.test.ts',
   'test/extensions/admin/trim.test.ts',
   'test/extensions/calls/owner-task.test.ts',
   'test/extensions/http/forward.test.ts',
   'test/extensions/inspector/state.test.ts',
   'test/extensions/jetstream/leader-contact.test.ts',
-  'test/extensions/shared/at-the-call.test.ts',
-  'test/extensions/ship/shipper.test.ts',
+  'test/extensions/shared/leases.test.ts',
+  'test/extensions/ship/closing.test.ts',
   'test/extensions/telemetry/opentelemetry.test.ts',
   'test/extensions/testing/open-memory.test.ts',
   'test/file-log/follower/follow.test.ts',
   'test/file-log/keys/key-cursor.test.ts',
-  'test/file-log/reading/entry-cache.test.ts',
-  'test/file-log/retention.test.ts',
+  'test/file-log/reading/read-cache.test.ts',
+  'test/file-log/retention-manager.test.ts',
   'test/file-log/rewriting/erasure.test.ts',
   'test/file-log/writing/disk-full.test.ts',
   'test/file-system/node.test.ts',
@@ -50,6 +48,7 @@ export const QUICK_FILES = [
   'test/layers.test.ts',
   'test/log/invariants.test.ts',
   'test/system/mutants/breaks.test.ts',
+  'test/util/abort.test.ts',
 ]
 
 /** These mock or reset modules, so they load the files of src/ instead of the bundle. `npm test` runs none of them. */

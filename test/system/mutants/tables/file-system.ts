@@ -75,20 +75,20 @@ export const FILE_SYSTEM: readonly Mutant[] = [
     file: 'src/segments/writing/lock.ts',
     from: 'if (isSameKind || request.forceUnlock)',
     to: 'if (true)',
-    suites: ['test/segments/writing/lock-kinds.test.ts'],
+    suites: ['test/segments/writing/lock-kinds.long.test.ts'],
   },
   {
     name: 'recovery does not wait for the displaced writer',
     file: 'src/segments/writing/lock.ts',
     from: 'if (inOwnerFile?.mayBeAlive || inLockFile?.mayBeAlive)',
     to: 'if (false)',
-    suites: ['test/segments/writing/lock-kinds.test.ts'],
+    suites: ['test/segments/writing/lock-kinds.long.test.ts'],
   },
   {
     name: 'a manifest update by another process is ignored',
     file: 'src/file-system/two-slot-file.ts',
     from: 'block.readBigUInt64LE(SEQUENCE_OFFSET) > this.#highestSequence',
     to: 'false',
-    suites: ['test/segments/writing/lock-kinds.test.ts'],
+    suites: ['test/segments/writing/lock-kinds.long.test.ts'],
   },
 ]
