@@ -152,3 +152,7 @@ export function viewOfHold(name: string): string | undefined {
 export function viewsOfHolds(holds: readonly (string | { name: string })[]): string[] {
   return holds.flatMap(hold => viewOfHold(typeof hold === 'string' ? hold : hold.name) ?? [])
 }
+
+/** The log line for a failed write of the mark that holds the entries of such a reader. */
+export const UNRECORDED_READER =
+  'could not record a reader that has no checkpoint. Fix the cause and restart, or its entries can be deleted after a crash'

@@ -86,7 +86,9 @@ describe('a consumer that has run on an empty log', () => {
     const first = await openLog(fs, { logger })
     fs.failNth(1, { filter: ({ path }) => path.includes('@running') })
     const running = first.consumer('mailer').run(() => {})
-    await until(() => lines.some(({ message }) => message === 'could not record a reader that has no checkpoint'))
+    await until(() =>
+      lines.some(({ message }) => message?.startsWith('could not record a reader that has no checkpoint')),
+    )
     await Promise.all([first.close(), running])
 
     await using wal = await openLog(fs)

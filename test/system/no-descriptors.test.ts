@@ -47,7 +47,9 @@ describe.each(['EMFILE', 'ENFILE'] as const)('during %s', error => {
       const wal = track(await openLog(fs, { logger }))
       await wal.append('a')
       const untilWaiting = () =>
-        expect.poll(() => lines.map(({ message }) => message)).toContain('view waits for a file descriptor')
+        expect
+          .poll(() => lines.map(({ message }) => message))
+          .toContainEqual(expect.stringContaining('view waits for a file descriptor'))
       return { fs, wal, untilWaiting }
     }
 

@@ -8,6 +8,9 @@ import type { View } from './options.js'
 import type { SaveSchedule } from './save-schedule.js'
 import type { ViewStorage } from './storage.js'
 
+const UNSAVED =
+  'view stopped without saving. Do not change evolve before its next start, which applies the latest entries again'
+
 /** How long close() waits for a view to start, and then for it to complete an atomic batch. */
 const APPLY_MS = 1000
 /** How long it waits for a view that has started to catch up. */
@@ -152,7 +155,7 @@ export class LastSave<T, State> {
     if (this.#fold === undefined || this.#hasWarned) return
     this.#hasWarned = true
     const { log, logger } = internalsOf(this.#config.wal)!
-    logger?.warn({ log: log.name, view: this.#config.view.name, error }, 'view stopped without saving')
+    logger?.warn({ log: log.name, view: this.#config.view.name, error }, UNSAVED)
   }
 }
 

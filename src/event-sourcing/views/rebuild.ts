@@ -14,6 +14,7 @@ import { snapshotFiles } from '../../segments/snapshots/snapshot-medium.js'
 import type { LoadResult } from '../snapshots/store.js'
 import { isClaimedForDeletion, type View } from './options.js'
 
+const LATE_START = `view starts without the deleted entries. If it is not new, see ${VIEW_RECOVERY}`
 const JETSTREAM_RECOVERY = 'walrus-wal/docs/reference/jetstream.md#recovering-a-view'
 
 /** Refuses to start a view whose replay would give too low a state. `canRebuildView()` has the rule. */
@@ -40,7 +41,7 @@ export class RebuildCheck<T, State> {
     if (snapshotIndex === undefined && !history.hasFirstEntry) {
       await this.#assertMayStartLate(holdIndex !== undefined)
       const fields = { log: log.name, view: this.#view.name, index: log.firstIndex }
-      logger?.warn(fields, 'view starts without the deleted entries')
+      logger?.warn(fields, LATE_START)
     }
 
     const remaining = { snapshotIndex, holdIndex }

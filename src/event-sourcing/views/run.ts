@@ -14,6 +14,7 @@ import type { View } from './options.js'
 import { SaveSchedule } from './save-schedule.js'
 import { closedError, type ViewStorage } from './storage.js'
 
+const NO_DESCRIPTOR = 'view waits for a file descriptor. If that lasts, raise ulimit -n'
 const DESCRIPTOR_RETRY_MS = 100
 
 /** Undefined withdraws the latest state, so that a new subscriber waits for the next one. */
@@ -132,8 +133,7 @@ export class ScanRun<T, State> {
         return await step()
       } catch (error) {
         if (!lacksDescriptor(error) || log.failure !== undefined) throw error
-        if (attempt === 1)
-          logger?.warn({ log: log.name, view: this.#view.name, error }, 'view waits for a file descriptor')
+        if (attempt === 1) logger?.warn({ log: log.name, view: this.#view.name, error }, NO_DESCRIPTOR)
       }
       signal.throwIfAborted()
       await pauseOrAbort(systemClock, DESCRIPTOR_RETRY_MS, signal)

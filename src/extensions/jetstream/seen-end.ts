@@ -2,6 +2,8 @@ import type { Logger } from '../../core/types/opening.js'
 import { lastCommonIndex, type StoredState } from './control.js'
 import { isNewer } from './stored-state.js'
 
+const LOST_ENTRIES = 'NATS has lost acknowledged entries. Check that every server has sync_interval: always'
+
 /**
  * Remembers how far a standby has seen the log, and logs an error if a later writer continues below that.
  *
@@ -37,8 +39,7 @@ export class SeenEnd {
     const seen = this.#seen?.control
     if (seen?.logId === state.control.logId) {
       const lost = { firstIndex: lastCommonIndex(seen.epochs, state.control.epochs) + 1, lastIndex: this.#lastIndex }
-      if (lost.firstIndex <= lost.lastIndex)
-        this.#logger.error({ log: this.#logName, ...lost }, 'NATS has lost acknowledged entries')
+      if (lost.firstIndex <= lost.lastIndex) this.#logger.error({ log: this.#logName, ...lost }, LOST_ENTRIES)
     }
     this.#restartAt(state)
   }

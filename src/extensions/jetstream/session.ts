@@ -27,6 +27,9 @@ import {
 } from './errors.js'
 import { LeaderContact } from './leader-contact.js'
 
+const NO_LEADER =
+  'no leader answers through this NATS server, reconnecting. Check that most servers are up, and that the option servers lists them all'
+
 /** Options shared by `openJetStreamWal()` and `followJetStreamWal()`. */
 export interface JetStreamOptions {
   /** The JetStream domain that stores the log. Defaults to the domain of the connected server. */
@@ -275,7 +278,7 @@ export class Session {
     } catch (error) {
       const isOutage = isRetryable(error) && !(error instanceof InterruptedError) && !this.signal.aborted
       if (isOutage && this.leaderContact.onFailure(sentAt, monotonic()))
-        this.#logger.warn({ log: this.name, server, error }, 'no leader answers through this NATS server, reconnecting')
+        this.#logger.warn({ log: this.name, server, error }, NO_LEADER)
       throw error
     }
   }

@@ -33,7 +33,10 @@ async function sumInNextRelease(fileSystem: SimulatedFileSystem): Promise<number
 }
 
 const unsaved = (code: string) =>
-  expect.objectContaining({ message: 'view stopped without saving', error: expect.objectContaining({ code }) })
+  expect.objectContaining({
+    message: expect.stringContaining('view stopped without saving'),
+    error: expect.objectContaining({ code }),
+  })
 
 /** Makes each wait of close() last that many turns of the event loop. */
 function limitWaitsTo(count: number): void {
@@ -208,7 +211,10 @@ test('closes on a full disk, and warns that it has not saved', async () => {
   await wal.append('a').then(() => firstValueFrom(view))
   disk.capacityBytes = 0
   await wal.close()
-  expect(warn).toHaveBeenCalledWith(expect.objectContaining({ view: 'sum' }), 'view stopped without saving')
+  expect(warn).toHaveBeenCalledWith(
+    expect.objectContaining({ view: 'sum' }),
+    expect.stringContaining('view stopped without saving'),
+  )
   disk.capacityBytes = Infinity
   expect(await sumInNextRelease(disk)).toBe(1000)
 })

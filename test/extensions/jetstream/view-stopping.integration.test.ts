@@ -11,7 +11,7 @@ import { closeWithExtendedLimits } from '../../helpers/last-save.js'
 import { until } from '../../helpers/waiting.js'
 
 const nats = oneServer()
-const UNSAVED = expect.objectContaining({ message: 'view stopped without saving' })
+const UNSAVED = expect.objectContaining({ message: expect.stringContaining('view stopped without saving') })
 
 /** Each entry adds `step`, so a later release with another step shows which entries it has applied again. */
 const summing = (step: number) => ({ initial: (): number => 0, evolve: (sum: number) => sum + step })

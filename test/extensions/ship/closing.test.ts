@@ -43,7 +43,10 @@ describe("a shipper's close() on a paused log", () => {
     const log = await shippedLog({ logger }, { logger })
     const { appended } = await pause(log)
     await log.shipper.close()
-    expect(logger.error).toHaveBeenCalledWith(expect.anything(), 'shipper closed before all entries were archived')
+    expect(logger.error).toHaveBeenCalledWith(
+      expect.anything(),
+      expect.stringContaining('shipper closed before all entries were archived'),
+    )
     await Promise.all([log.wal.close(), walError(appended, 'WAL_NO_SPACE')])
   })
 })

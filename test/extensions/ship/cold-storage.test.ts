@@ -48,7 +48,7 @@ it.each([
   await shipper.close()
 
   await (await fixture.ship(wal, { logger })).close()
-  expect(warnings).toEqual(['archived segments are in cold storage, uploading them again'])
+  expect(warnings).toEqual([expect.stringContaining('archived segments are in cold storage, uploading them again')])
   await expectSameLog(await fixture.restored(), wal)
 })
 

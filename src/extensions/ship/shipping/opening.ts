@@ -16,6 +16,9 @@ import type { Reporter } from './reporter.js'
 import type { SnapshotUploaderConfig } from './snapshot-uploader.js'
 import type { UploaderConfig } from './uploader.js'
 
+const COLD_SEGMENTS =
+  'archived segments are in cold storage, uploading them again. To restore an earlier time, retrieve the cold objects first'
+
 interface OpeningConfig
   extends Pick<ShippingConfig, 'retryLocal'>,
     Pick<UploaderConfig, 'emptiedIndex' | 'onUpload' | 'onGap'>,
@@ -69,8 +72,7 @@ export async function openArchive(config: OpeningConfig): Promise<Shipping> {
       firstIndex,
       emptiedIndex,
       onUpload,
-      onCold: ({ name }) =>
-        reporter.log('warn', { object: name }, 'archived segments are in cold storage, uploading them again'),
+      onCold: ({ name }) => reporter.log('warn', { object: name }, COLD_SEGMENTS),
       onGap,
     },
     maintenance: {
