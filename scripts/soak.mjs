@@ -54,7 +54,7 @@ const TESTS = {
   },
   'slow-machine': {
     about: 'The unit tests, with late fsyncs and a stalling event loop: [FILE...]',
-    commands: [BUILD, `${VITEST} --project unit* --exclude **/*.long.test.ts`],
+    commands: [BUILD, `${VITEST} --project unit*`],
     // The workers mostly sleep.
     env: { WALRUS_SLOW_MACHINE: '1', VITEST_MAX_WORKERS: '12' },
   },
