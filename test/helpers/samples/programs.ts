@@ -5,7 +5,7 @@ import { programDirectory } from '../program.js'
 import { fromRoot } from '../project.js'
 
 /** Returns the samples of a page, in order. */
-export function samples(page: string): string[] {
+function samples(page: string): string[] {
   const blocks = readFileSync(fromRoot('docs', page), 'utf8').matchAll(/```ts[^\n]*\n(.*?)```/gs)
   return Array.from(blocks, ([, code]) => code!)
 }
