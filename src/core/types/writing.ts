@@ -17,6 +17,8 @@ export interface BatchOptions {
    *
    * An empty batch advances the sequence too. At or below the stored sequence it resolves without any effect or check.
    * Entries at a sequence that an empty batch stored reject with `WAL_MISMATCH`, because they are not in the log.
+   * An empty batch has no index, so wait for it with `sync()` or `shipper.flush()`, and not with `waitForDurable()` or
+   * `waitForShipped()`. Without a producer, it changes nothing.
    *
    * Also fails with `WAL_PRODUCER_ACTIVE` while a stream uses the id, `WAL_MISMATCH` if a stream numbered its chunks
    * under the id, and `WAL_TOO_MANY_PRODUCERS` beyond 1,024 ids.
