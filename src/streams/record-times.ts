@@ -74,7 +74,7 @@ export class RecordTimes {
 
     const forgotten = this.#forgottenUpTo()
     if (forgotten === undefined) return 'unloaded'
-    return time <= forgotten ? tooOld(key, forgotten, this.#log.writer.conditions.firstIndex) : undefined
+    return time <= forgotten ? tooOld(key, forgotten, this.#log.writer.conditions) : undefined
   }
 
   /** The value of NEWEST_RECORD that the entry of a new record must carry, or undefined if that stays the same. */
@@ -131,7 +131,9 @@ function tooFarAhead(key: string, time: number): WalError {
   return new WalError('WAL_INVALID_ENTRY', message, { key })
 }
 
-function tooOld(key: string, time: number, firstIndex: number): WalError {
-  const message = `The record with the id ${show(key)} may be a repeat: the log starts at index ${firstIndex}, earlier entries may have had records up to ${new Date(time).toISOString()}, and this one is no newer. It was not stored. Import the oldest records first, or keep entries for longer. If the log is new, create it without 'startIndex'.`
+function tooOld(key: string, time: number, { firstIndex, newestDeletedRecord }: LogControl['conditions']): WalError {
+  // A deleted record proves that the log is not new.
+  const ifNew = newestDeletedRecord === undefined ? " If the log is new, create it without 'startIndex'." : ''
+  const message = `The record with the id ${show(key)} may be a repeat: the log starts at index ${firstIndex}, earlier entries may have had records up to ${new Date(time).toISOString()}, and this one is no newer. It was not stored. Import the oldest records first, or keep entries for longer.${ifNew}`
   return new WalError('WAL_TRUNCATED', message, { key, lost: 'before' })
 }
