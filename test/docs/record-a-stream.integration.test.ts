@@ -28,20 +28,33 @@ async function record(cwd: string, lines: string[], killAt = Infinity) {
 }
 
 it.each([
-  ['uniqueBy', PROGRAM, /^Skipped \d+ payments/],
-  ['a producer', PROGRAM.replace(/^ {2}uniqueBy: .*\n.*timeOf: .*/m, "producer: { id: 'monday' },"), /^$/],
-])('counts each payment once with %s, although it is killed and its log deletes entries', async (_, code, warning) => {
-  const [days, PER_DAY] = [range(1, 5), 6000]
-  const bounded = replaceOnce(replaceOnce(code, '2 ** 30', '2 ** 19'), '// 2.', `${KILL}\n//`)
-  const cwd = writeProgram(replaceOnce(bounded, 'running.unsubscribe()', 'console.log(wal.firstIndex > 1)'))
-  const lines = days.flatMap(day => range(1, PER_DAY).map(n => lineOf(day, n)))
+  ['uniqueBy', PROGRAM, 1, /^Skipped \d+ payments/],
+  ['a producer', PROGRAM.replace(/^ {2}uniqueBy: .*\n.*timeOf: .*/m, "producer: { id: 'monday' },"), 0, /^$/],
+])(
+  'counts each payment once with %s, although it is killed and its log deletes entries',
+  async (_, code, ended, warning) => {
+    const [days, PER_DAY] = [range(1, 5), 6000]
+    const bounded = replaceOnce(replaceOnce(code, '2 ** 30', '2 ** 19'), '// 2.', `${KILL}\n//`)
+    const cwd = writeProgram(replaceOnce(bounded, 'running.unsubscribe()', 'console.log(wal.firstIndex > 1)'))
+    const lines = days.flatMap(day => range(1, PER_DAY).map(n => lineOf(day, n)))
 
-  for (const killAt of [1, 9000, 20_000]) expect((await record(cwd, lines, killAt)).ended).toBe('SIGKILL')
+    for (const killAt of [1, 9000, 20_000]) expect((await record(cwd, lines, killAt)).ended).toBe('SIGKILL')
 
-  const stdout = `${days.map(day => `2026-01-0${day} ${2 * PER_DAY}\n`).join('')}true\n`
-  const expected = { ended: 0, stdout, stderr: expect.stringMatching(warning) }
-  expect(await record(cwd, lines)).toEqual(expected)
-  expect(await record(cwd, lines)).toEqual(expected)
+    const stdout = `${days.map(day => `2026-01-0${day} ${2 * PER_DAY}\n`).join('')}true\n`
+    const expected = { ended, stdout, stderr: expect.stringMatching(warning) }
+    expect(await record(cwd, lines)).toEqual(expected)
+    expect(await record(cwd, lines)).toEqual(expected)
+  },
+)
+
+it('fails if its totals lack a payment that is older than deleted ones', async () => {
+  const cwd = writeProgram(replaceOnce(PROGRAM, '2 ** 30', '2 ** 19'))
+  const days = [2, 3].flatMap(day => range(1, 10_000).map(n => lineOf(day, n)))
+  expect(await record(cwd, days)).toMatchObject({ ended: 0 })
+
+  const late = await record(cwd, [lineOf(1, 1), lineOf(4, 1)])
+  expect(late).toMatchObject({ ended: 1, stdout: '2026-01-02 20000\n2026-01-03 20000\n2026-01-04 2\n' })
+  expect(late.stderr).toContain('Skipped 1 payments')
 })
 
 it('stores overlapping files once, and stops at a changed payment or an invalid line', async () => {
