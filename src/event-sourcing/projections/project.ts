@@ -25,8 +25,10 @@ import type { View } from './view.js'
  * - A read of the log that fails with `WAL_IO` is retried. So is a failed write of the checkpoint, and `health()` fails
  *   until one succeeds.
  *
+ * To continue such a view in memory, read its rows and its position in one transaction with snapshot isolation.
+ *
  * @param name The consumer whose checkpoint follows the view. It holds back retention until `deleteConsumer()`, and
- * serves `health()` and `wal.waitForProcessed()`.
+ * serves `health()` and `wal.waitForProcessed()`. Until the view has started, that call answers from the checkpoint.
  * @returns Resolves when `signal` aborts, or the log is closed.
  * @throws `WAL_TRUNCATED` if the view is of another history (`lost: 'after'`) or needs entries that the log does not have
  * (`lost: 'before'`), `WAL_MISMATCH` if `apply` accepts the test or has ever stored its position,

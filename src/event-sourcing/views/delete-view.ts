@@ -17,6 +17,8 @@ import { claimName, nameRule } from './options.js'
  * Call it after your calls of `scanLog()`, so that it can refuse a view that the program still has. For a later program,
  * the name counts as new. To retire a view of `readModel()` or `project()`, call `wal.deleteConsumer()` instead.
  *
+ * It does not reach backups, the archive or a follower's `directory`.
+ *
  * @throws `WAL_INVALID_OPTION` on a follower, or if `retention.holdForConsumers` or a `scanLog()` still has the name.
  * `WAL_CLOSED`, `WAL_IO`, or the failure of the log.
  */

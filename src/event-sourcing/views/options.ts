@@ -45,8 +45,8 @@ export interface ScanLogOptions<T, State> {
    * Each converts the state between the revisions `from` and `to`, with `migrate`. Its `encoding` reads the old state.
    * List the oldest first.
    *
-   * They are chained if necessary, and used even if the log could rebuild the view. The last one must return the view's
-   * state. Declare a separate list `as const`.
+   * The shortest chain to the view's `revision` is used, even if the log could rebuild the view. The revisions `1` and
+   * `'1'` differ. The last one must return the view's state. Declare a separate list `as const`.
    */
   migrations?: readonly Migration<NoInfer<State>>[] | readonly [...Migration[], Migration<NoInfer<State>>] | undefined
   /**
