@@ -27,7 +27,7 @@ export function sourceBundle(): Plugin {
       isUsed = !watch && !changed && !related
       experimental_defineCacheKeyGenerator(() => `bundled: ${isUsed}`)
       if (!isUsed) return
-      project.config.globalSetup.push(fromRoot('test/helpers/source-bundle.ts'))
+      project.config.globalSetup = [project.config.globalSetup, fromRoot('test/helpers/source-bundle.ts')].flat()
       project.config.setupFiles.push(fromRoot('test/helpers/refuse-module-mocks.ts'))
     },
     resolveId(id, importer) {
