@@ -108,6 +108,17 @@ describe('an input that is only an array of objects', () => {
     expect(onInvalid).not.toHaveBeenCalled()
   })
 
+  test('does not claim an entry if lines() has passed it on to an atomic write', async () => {
+    await using wal = await openMemoryWal({ encoding: json() })
+    const splitter = lines({ as: 'json' })
+    const piping = pipeline(splitter, wal.atomicWritable({ idempotencyKey: 'upload-1' }))
+    splitter.write(`${ARRAY}\n`)
+    await once(splitter, 'data')
+    splitter.end()
+    await expect(piping).rejects.toThrow('Remove its entry if it was stored')
+    expect(wal.lastIndex).toBe(0)
+  })
+
   test('is stored if the schema accepts it', async () => {
     await using wal = await openMemoryWal({ encoding: json({ schema: z.array(z.object({ n: z.number() })) }) })
     await pipeline([ARRAY], wal.writable({ input: 'lines' }))
