@@ -19,7 +19,9 @@ db.exec(`
   BEGIN;
   CREATE TABLE payments (${config.hasIds ? 'id TEXT NOT NULL UNIQUE' : 'id INTEGER PRIMARY KEY'}, json);
   CREATE TABLE total (id INTEGER PRIMARY KEY, sum)`)
-const insert = db.prepare(config.hasIds ? 'INSERT OR IGNORE INTO payments VALUES (?, ?)' : 'INSERT INTO payments (json) VALUES (?)')
+const insert = db.prepare(
+  config.hasIds ? 'INSERT OR IGNORE INTO payments VALUES (?, ?)' : 'INSERT INTO payments (json) VALUES (?)',
+)
 const putTotal = db.prepare('REPLACE INTO total VALUES (1, ?)')
 
 let sum = 0
