@@ -61,8 +61,8 @@ const modelsRule: OptionRule = {
  * the log, it makes no request. It only reads the archive, and the next call continues one that was interrupted.
  * A read model that was lost is also brought up to date if the log still has every entry.
  *
- * It needs room beside the log's directory for 256 MiB and one more segment. Appends can continue meanwhile. On a shared
- * log, call it in every process that has read models.
+ * It needs room beside the log's directory for 256 MiB and one more segment, which it keeps **unencrypted** in
+ * `<directory>.history.tmp`. Appends can continue meanwhile. On a shared log, call it in every process that has read models.
  *
  * The archive can have the entries of erased keys. So a new read model without `onDelete` is refused if one of its keys was
  * ever deleted. That check downloads the archived entries one more time.
