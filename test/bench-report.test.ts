@@ -55,7 +55,7 @@ it('shows the best peer in the README, with the caveats of the run', () => {
 })
 
 /** Newer than the stored run. `npm run bench -- --publish` measures them, and this list must then be emptied. */
-const NOT_MEASURED_YET = ['payments-bulk', 'payments-live']
+const NOT_MEASURED_YET = ['unique-random', 'unique-rising', 'payments-unique', 'payments-bulk', 'payments-live']
 
 it('has one stored run, with every published workload and no other', () => {
   const names = storedRun().results.map(({ name }: { name: string }) => name)
