@@ -7,7 +7,7 @@ import type { UnreadableLog } from '../extensions/inspector/unreadable.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { MANIFEST_NAME } from '../segments/model/name.js'
 import { systemClock } from '../util/clock.js'
-import { orUndefined, whenSettled, withClosing } from '../util/promises.js'
+import { orUndefined, whenAllSettled, withClosing } from '../util/promises.js'
 import { encodingNamed } from './open.js'
 import { isUrl } from './run.js'
 import type { StoredLog } from './stored-log.js'
@@ -42,7 +42,7 @@ export class InspectSource {
   }
 
   async close(): Promise<void> {
-    await whenSettled([this.#checking])
+    await whenAllSettled([this.#checking])
     await this.#release()
   }
 

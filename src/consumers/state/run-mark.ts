@@ -1,6 +1,6 @@
 import { RUNNING } from '../../checkpoints/marks.js'
 import type { MarkStore } from '../../core/backend/checkpoint-store.js'
-import { bestEffort } from '../../util/promises.js'
+import { settled } from '../../util/promises.js'
 
 /** Lets the log remember a consumer that has run, but has no checkpoint yet. See checkpoints/marks.ts. */
 export class RunMark {
@@ -49,7 +49,7 @@ export class RunMark {
     const wasSet = this.isSet
     this.#isOwn = false
     const removed = this.#queue.then(() => (wasSet ? this.#store.remove(this.#mark) : undefined))
-    this.#queue = bestEffort(removed) // The caller receives the error.
+    this.#queue = settled(removed)
     return removed
   }
 }
