@@ -54,12 +54,9 @@ it('shows the best peer in the README, with the caveats of the run', () => {
   expect(notes).toMatch(/^Medians on Node.js 24,.*\n.*unreliable.*$/)
 })
 
-/** Newer than the stored run. `npm run bench -- --publish` measures them, and this list must then be emptied. */
-const NOT_MEASURED_YET = ['unique-random', 'unique-rising', 'payments-unique', 'payments-bulk', 'payments-live']
-
 it('has one stored run, with every published workload and no other', () => {
   const names = storedRun().results.map(({ name }: { name: string }) => name)
-  expect([...names, ...NOT_MEASURED_YET].toSorted()).toEqual(PUBLISHED.toSorted())
+  expect(names.toSorted()).toEqual(PUBLISHED.toSorted())
 })
 
 it('shows the stored run in the results and in the README', () => {
