@@ -49,7 +49,7 @@ export const PUBLISHED = Object.values(SECTIONS).flat()
 
 /** The README's table, by workload. It must keep rows that walrus-wal loses. */
 export const README_ROWS = {
-  'unique-random': 'A pipeline with `uniqueBy`, for a million lines with random ids',
+  'unique-random': 'A pipeline with `uniqueBy`, for each of a million lines with random ids',
   'payments-unique': 'The program of "Record a stream", for a million payments with rising ids',
   'logs-callers': 'Durable appends from 64 callers',
   'logs-lone': 'Durable appends from one caller, synchronous in the peer',
