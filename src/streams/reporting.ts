@@ -23,6 +23,7 @@ export function withReport<Options, Stream extends Writable>(Base: new (options:
     constructor(appender: Appender<unknown, unknown>, options: Options) {
       super(options)
       this.#appender = appender
+      appender.pacing.stream = this
       appender.onLineDue(writeNothing.bind(this))
     }
 

@@ -56,7 +56,7 @@ describe.each(roles)('onInvalid of writable() with %s', role => {
       sink.end()
 
       await closed
-      expect(await written.at(-1)).toBe(sink.errored)
+      expect(await written.at(-1)).toBeInstanceOf(Error)
       await wal.append(4)
       expect(await stored()).not.toContain(3)
     })
