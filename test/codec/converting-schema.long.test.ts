@@ -72,11 +72,10 @@ it.each<Row>([
   ['a coerced Date', z.object({ a: z.coerce.date() }), { a: 0 }],
   ['a default in another unit', z.object({ a: z.number().default(30).transform(toMs) }), {}],
   ['a bigint', z.object({ a: z.coerce.bigint() }), { a: 1 }],
-])('refuses %s, and leaves it to an upcast if there is one', async (_, schema, record) => {
+])('refuses %s, also beside an upcast that does not call the schema', async (_, schema, record) => {
   const refusal = { code: 'WAL_INVALID_OPTION', message: expect.stringMatching(/data\.a .*'upcast'/) }
   await expect(readBack({ schema }, record)).rejects.toMatchObject(refusal)
-  const withUnlisted = { ...(record as object), unlisted: 1 }
-  expect(await readBack({ schema, upcast: stored => stored }, withUnlisted)).toEqual([record, record])
+  await expect(readBack({ schema, upcast: stored => stored }, record)).rejects.toMatchObject(refusal)
 })
 
 it.each<Row>([
@@ -84,24 +83,10 @@ it.each<Row>([
   ['a strict rename', z.strictObject({ a: z.number() }).transform(({ a }) => ({ b: a })), { a: 4 }, { b: 4 }],
   ['a transform of Valibot', v.object({ a: v.pipe(v.string(), v.transform(Number)) }), { a: '4' }, { a: 4 }],
   ['a morph of ArkType', type({ a: 'string.numeric.parse' }), { a: '4' }, { a: 4 }],
-])('stores the output of %s, unless a read can run the schema', async (_, schema, record, expected) => {
+])('stores the output of %s, unless a read runs the schema', async (_, schema, record, expected) => {
   expect(await readBack({ schema }, record)).toEqual([expected, expected])
-  const upcast = (stored: unknown) => (schema['~standard'].validate(stored) as { value: unknown }).value
-  expect(await readBack({ schema, upcast }, record)).toEqual([expected, expected])
+  expect(await readBack({ schema, upcast: stored => stored }, record)).toEqual([expected, expected])
   await expect(readBack({ schema, validateOnRead: true }, record)).rejects.toMatchObject({ code: 'WAL_INVALID_OPTION' })
-})
-
-it.each([{}, { id: undefined }])('stores the defaults of %o beside values that an upcast converts', record => {
-  const id = z.number().default(Math.random)
-  const schema = z.object({ id, at: z.coerce.date().default(() => new Date(0)), a: z.number().transform(toMs) })
-  const stored = json({ schema, upcast: stored => schema.parse(stored) }).encode({ ...record, a: 2 })
-  expect(JSON.parse(String(stored))).toEqual({ id: expect.any(Number), at: new Date(0).toJSON(), a: 2 })
-})
-
-it('stores a generated default, but not one that the schema would convert again', () => {
-  const schema = z.object({ id: z.number().default(Math.random), a: z.number().default(30).transform(toMs) })
-  const stored = json({ schema, upcast: stored => schema.parse(stored) }).encode({})
-  expect(JSON.parse(String(stored))).toEqual({ id: expect.any(Number) })
 })
 
 const parsing = (schema: z.ZodType) => ({ schema, upcast: (stored: unknown) => schema.parse(stored) })
@@ -116,15 +101,15 @@ it.each([
   ['the time from a transform', z.object({}).transform(stamp)],
   ['that time beside another unit', z.object({ a: ms }).transform(stamp)],
   ['that time in a strict object', z.strictObject({ a: z.number() }).transform(stamp)],
-])('always refuses %s if the upcast would generate it anew', (_, schema) => {
+])('always refuses %s if the upcast calls the schema', (_, schema) => {
   const { encode } = json(parsing(schema))
-  for (let i = 0; i < 5; i++) expect(() => encode({ a: 1 })).toThrow(/data\.at .* Each read would generate it anew/)
+  for (let i = 0; i < 5; i++) expect(() => encode({ a: 1 })).toThrow(/data\.at? cannot be stored/)
 })
 
 it('always stores the time from a transform if the upcast keeps it', () => {
   let clock = 0
   // This clock moves between some runs, and not between others.
-  const schema = z.object({ a: ms }).transform(record => ({ ...record, at: Math.floor(++clock / 3) }))
+  const schema = z.object({ a: z.number() }).transform(record => ({ ...record, at: Math.floor(++clock / 3) }))
   const { encode } = json({ schema, upcast: stored => stored })
   for (let i = 0; i < 12; i++) {
     const at = Math.floor((clock + 1) / 3)
@@ -132,59 +117,11 @@ it('always stores the time from a transform if the upcast keeps it', () => {
   }
 })
 
-describe('beside an upcast that calls the schema', () => {
-  const id = z.number().default(Math.random)
-  const anId = expect.any(Number)
-  const lines = z.array(z.object({ n: z.number(), a: ms, id })).transform(all => all.toSorted((x, y) => x.n - y.n))
-
-  it.each<[string, z.ZodType, object, object]>([
-    ['a rename', renaming, { a: 4, password: 'x' }, { a: 4, b: 4 }],
-    [
-      'an optional rename',
-      z.object({ a: z.number().optional() }).transform(({ a }) => ({ b: a })),
-      { a: 4, password: 'x' },
-      { a: 4, b: 4 },
-    ],
-    [
-      'a strict rename to a Date',
-      z.strictObject({ a: z.number() }).transform(({ a }) => ({ b: new Date(a) })),
-      { a: 4 },
-      { a: 4 },
-    ],
-    [
-      'a flattened object',
-      z.object({ a: z.object({ b: z.number() }) }).transform(({ a }) => a),
-      { a: { b: 1, password: 'x' } },
-      { a: { b: 1 }, b: 1 },
-    ],
-    [
-      'a mask beside a unit',
-      z.object({ a: ms, card: z.string().transform(card => card.slice(-2)) }),
-      { a: 1, card: '1234' },
-      { a: 1, card: '34' },
-    ],
-    ['an id beside a parsed default', z.object({ id, a: z.string().default('1').transform(Number) }), {}, { id: anId }],
-    [
-      'a sorted list',
-      lines,
-      [
-        { n: 2, a: 5, password: 'x' },
-        { n: 1, a: 6 },
-      ],
-      [
-        { n: 1, a: 6, id: anId },
-        { n: 2, a: 5, id: anId },
-      ],
-    ],
-    [
-      'a reversed list',
-      z.array(z.object({ n: z.number() })).transform(all => all.toReversed()),
-      [{ n: 1, password: 'x' }, { n: 2 }],
-      [{ n: 1 }, { n: 2 }],
-    ],
-  ])('stores only what %s needs', (_, schema, record, expected) => {
-    expect(JSON.parse(String(json(parsing(schema)).encode(record)))).toEqual(expected)
-  })
+it.each<[string, z.ZodType]>([
+  ['a rename', renaming],
+  ['a mask beside a unit', z.object({ a: ms, card: z.string().transform(card => card.slice(-2)) })],
+])('never stores the input of %s for an upcast that calls the schema', (_, schema) => {
+  expect(() => json(parsing(schema)).encode({ a: 1, card: '1234' })).toThrow('cannot be stored')
 })
 
 describe('a schema that modifies its input', () => {
@@ -204,10 +141,10 @@ describe('a schema that modifies its input', () => {
     expect(await importLine({ schema: modifying(record => delete record.password) })).toEqual({ a: 1 })
   })
 
-  it('converts a unit once', async () => {
+  it('cannot convert a unit', async () => {
     const schema = modifying(record => Object.assign(record, { a: toMs(record.a!) }))
     await expect(importLine({ schema })).rejects.toMatchObject({ code: 'WAL_INVALID_OPTION' })
-    expect(await importLine(parsing(schema))).toEqual({ a: 1000, password: 2 })
+    await expect(importLine(parsing(schema))).rejects.toMatchObject({ code: 'WAL_INVALID_OPTION' })
   })
 })
 
@@ -297,7 +234,8 @@ describe('a retry whose runs of the schema all see the same time', () => {
 })
 
 describe('copyWal() between logs with an upcast', () => {
-  const parsing = (schema: z.ZodType) => json<unknown>({ schema, upcast: stored => schema.parse(stored) })
+  const checking = z.object({ a: z.number() })
+  const parsing = (schema: z.ZodType) => json<unknown>({ schema: checking, upcast: stored => schema.parse(stored) })
   const wrapped = (inner: Encoding<unknown>): Encoding<unknown> => ({
     name: 'wrapped',
     encode: data => inner.encode(data),
@@ -376,7 +314,8 @@ describe('a line with digits that `lossy` has to keep', () => {
   it('needs an upcast if the schema moves the number', async () => {
     const line = '{"a":1700000000123456789,"password":1}'
     await expect(stored({ schema: renaming }, line)).rejects.toThrow('without rounding a long number')
-    expect(await stored(parsing(renaming), line)).toBe('{"a":1700000000123456789}')
+    const options = { ...parsing(renaming), schema: z.object({ a: z.number() }) }
+    expect(await stored(options, line)).toBe('{"a":1700000000123456789}')
   })
 })
 

@@ -62,13 +62,14 @@ describe.each([false, true])('a generated schema, with an upcast: %s', hasUpcast
     const generated = generateSchema(() => random.next(), isPlain)
     const { name, schema } = generated
     const entries = await appendRecords(generated, hasUpcast)
-    if (isPlain || hasUpcast) expect(entries, `refusals of ${name}`).toHaveLength(RECORDS)
+    const mayRefuse = !isPlain || (hasUpcast && name.includes('rename'))
+    if (!mayRefuse) expect(entries, `refusals of ${name}`).toHaveLength(RECORDS)
 
     for (const { record, line, output, text, data } of entries) {
       const context = `${name}: ${JSON.stringify(record)}`
       expect(defined(data), context).toStrictEqual(output)
       expect(text, context).not.toContain(UNLISTED)
-      if (!(hasUpcast && name.includes('rename'))) expect(text, context).not.toContain(SECRET)
+      expect(text, context).not.toContain(SECRET)
       if (line !== undefined && isDeepStrictEqual(defined(record), output)) expect(text, context).toBe(line)
 
       const withLaterUpcast = schema.safeParse(JSON.parse(text))

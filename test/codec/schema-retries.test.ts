@@ -63,7 +63,10 @@ describe.each(SENDERS)('a reused key with %s', (_, send) => {
   )
 
   describe.each([false, true])('with an upcast: %s', hasUpcast => {
-    it.each(ROWS)('is a duplicate only for the same body, with %s', async (_, schema, body, other) => {
+    // An upcast that calls the schema cannot read a renamed field.
+    const rows = ROWS.filter(([name]) => !(hasUpcast && name.includes('rename')))
+
+    it.each(rows)('is a duplicate only for the same body, with %s', async (_, schema, body, other) => {
       const upcast = hasUpcast ? (stored: unknown) => schema.parse(stored) : undefined
       await using wal = await openMemoryWal({ encoding: json<unknown>({ schema, upcast }) })
       await send(wal, body)

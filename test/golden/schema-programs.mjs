@@ -20,6 +20,15 @@ export const ENCODINGS = {
   wrapped: json => wrap(json({ schema: dropping })),
 }
 
+const checking = z.object({ n, s: n })
+
+/** A schema whose output cannot be stored must now only check, and leave the conversion to `upcast`. */
+export const UPGRADED = {
+  ...ENCODINGS,
+  converting: json => json({ ...withUpcast(converting), schema: checking }),
+  renaming: json => json({ ...withUpcast(renaming), schema: checking }),
+}
+
 const lines = numbers => numbers.map(n => `{"n":${n},"s":2,"unlisted":true}\n`)
 
 export function importLines(wal, numbers) {

@@ -1,6 +1,5 @@
 /* A schema can report an issue for every two bytes of a record, so the sender decides how many there are. */
 import { printable } from '../../util/printable.js'
-import type { Path } from './json-tree.js'
 
 /** As in Standard Schema. Each library adds fields of its own. */
 export interface SchemaIssue {
@@ -24,15 +23,6 @@ export function summarizeIssues(issues: readonly SchemaIssue[]): SchemaIssue[] {
     const fields = Object.fromEntries(primitives.map(([name, value]) => [name, shorten(value)]))
     return { ...fields, message: shorten(issue.message), path: pathOf(issue).map(shorten) }
   })
-}
-
-/** The fields that the issues are about. Zod reports the unknown fields of a strict object in one issue, as `keys`. */
-export function rejectedPaths(issues: readonly (SchemaIssue & { keys?: readonly string[] })[]): Path[] {
-  const paths = Array.from(issues).flatMap(issue => {
-    const path = pathOf(issue) as Path
-    return issue.keys?.map(key => [...path, key]) ?? [path]
-  })
-  return paths.length > 0 ? paths : [[]]
 }
 
 /** An issue can quote most of the record, as when a strict schema lists the unknown fields. */
