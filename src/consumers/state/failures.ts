@@ -14,8 +14,8 @@ import type { DeliveryStatus } from './delivery-status.js'
 import type { ReadPosition } from './position.js'
 import type { StoredRecord } from './stored-record.js'
 
-/** A store that hangs must not keep the error from the subscribers. */
-const VIEW_FAILURE_WAIT_MS = 1000
+/** A store that hangs must not keep the error from the program. */
+const STORE_WAIT_MS = 1000
 
 interface FailuresConfig {
   clock: Clock
@@ -91,10 +91,15 @@ export class Failures {
 
   /** For the hold of a scanLog() view, which has no run. Without a failure, it clears the last one. */
   async setViewFailure(failure: ViewFailure | undefined): Promise<void> {
+    const { clock, checkpoint } = this.#config
+    checkpoint.setFailure(failure && { error: summarizeError(failure.error), index: failure.index, since: clock.now() })
+    await this.store()
+  }
+
+  /** An error can end the process, so whatever passes a failure to the program awaits this first. Never rejects. */
+  async store(): Promise<void> {
     const { clock, checkpoint, checkpointWriter } = this.#config
-    const stored = failure && { error: summarizeError(failure.error), index: failure.index, since: clock.now() }
-    checkpoint.setFailure(stored)
-    if (stored !== undefined) await settlesWithin(clock, checkpointWriter.flush(), VIEW_FAILURE_WAIT_MS)
+    if (checkpoint.failure !== undefined) await settlesWithin(clock, checkpointWriter.flush(), STORE_WAIT_MS)
   }
 
   /** The status of a consumer that has stopped, or else undefined. */
