@@ -50,22 +50,22 @@ describe.each(formats.map(name => [name] as const))("examineTail() with format '
 
   it('verifies only the last commit after a clean shutdown', async () => {
     const { examine } = setUp(Buffer.concat([bytes, Buffer.alloc(5000)]), { closed: true })
-    const { decision, report } = await examine()
-    expect([decision, report.end.offset, report.end.lastIndex]).toEqual(['continue', bytes.length, lastIndex])
+    const { isClean, report } = await examine()
+    expect([isClean, report.end.offset, report.end.lastIndex]).toEqual([true, bytes.length, lastIndex])
     expect(report.commits).toEqual([])
   })
 
   it('runs recovery if bytes follow the clean-shutdown offset', async () => {
     const { examine } = setUp(Buffer.concat([bytes, Buffer.from('{"x')]), { closed: true })
-    const { decision, report } = await examine()
-    expect([decision, report.end.offset]).toEqual(['succeed', bytes.length])
+    const { isClean, report } = await examine()
+    expect([isClean, report.end.offset]).toEqual([false, bytes.length])
     expect(report.corruption?.bytes).toBe(3)
   })
 
   it('keeps the durable commits and copies the rest unchanged', async () => {
     const { fs, file, newest, examine } = setUp(bytes)
     const finding = await examine()
-    expect([finding.decision, finding.provenEnd]).toEqual(['succeed', durableEnd])
+    expect([finding.isClean, finding.provenEnd]).toEqual([false, durableEnd])
     const split = await splitTail(file, format, newest, finding)
     expect(split.kept).toMatchObject({ offset: durableEnd, lastIndex: lastIndex - 1, lastTerm: SIZES.length - 2 })
     expect(split.copied).toMatchObject([{ offset: durableEnd, end: bytes.length, firstIndex: lastIndex }])
@@ -88,8 +88,8 @@ describe.each(formats.map(name => [name] as const))("examineTail() with format '
 
   it('discards a torn commit unless recovery is strict', async () => {
     const torn = bytes.subarray(0, durableEnd + 20)
-    const { decision, report } = await setUp(torn).examine()
-    expect([decision, report.end.offset, report.end.lastIndex]).toEqual(['succeed', durableEnd, lastIndex - 1])
+    const { isClean, report } = await setUp(torn).examine()
+    expect([isClean, report.end.offset, report.end.lastIndex]).toEqual([false, durableEnd, lastIndex - 1])
     const error = await walError(setUp(torn, { strict: true }).examine(), 'WAL_CORRUPT')
     expect(error).toMatchObject({ kind: 'torn', segment: PATH, offset: durableEnd, firstIndex: lastIndex })
   })
@@ -112,12 +112,12 @@ describe.each(formats.map(name => [name] as const))("examineTail() with format '
     // An offset in another segment and epoch does not apply.
     const other = { ...watermark, epoch: { counter: 9, id: 'f'.repeat(16), startIndex: 1 }, segmentId: 9 }
     await expect(setUp(older, { watermark: { ...other, index: 0 } }).examine()).resolves.toMatchObject({
-      decision: 'succeed',
+      isClean: false,
     })
   })
 
   it('replaces a segment without a valid commit', async () => {
-    const { decision, report } = await setUp(bytes.subarray(0, contentStart)).examine()
-    expect([decision, report.end.lastIndex]).toEqual(['replace', header.firstIndex - 1])
+    const { isClean, report } = await setUp(bytes.subarray(0, contentStart)).examine()
+    expect([isClean, report.end.lastIndex]).toEqual([false, header.firstIndex - 1])
   })
 })
