@@ -296,9 +296,9 @@ describe('on a follower with a directory', () => {
     expect(await deployFollower(2, V2)).toBe(2 * counted)
   })
 
-  test('starts late as its error says, and cannot delete a view', async () => {
+  test('starts late as the guide says, and cannot delete a view', async () => {
     await change(wal => wal.truncateBefore(3))
-    await expect(deployFollower(1, { from: 'start' })).rejects.toThrow('in that folder at index 2')
+    await expect(deployFollower(1, { from: 'start' })).rejects.toThrow('#adding-a-view-later')
 
     await using follower = await follow()
     await snapshotStore('/views/sum', { fileSystem, revision: 1 }).save(follower, 2, 0)

@@ -394,7 +394,7 @@ describe('renaming and retiring', () => {
   test('the refusal of a new view names it and the existing ones, and leaves nothing behind', async () => {
     const { fileSystem, query, record } = setUp()
     await record(11)
-    await expect(query({}, { name: 'days' })).rejects.toThrow(/'days'.*existing views are 'daily'.*#adding-a-view/)
+    await expect(query({}, { name: 'days' })).rejects.toThrow(/'days'.*lost or renamed.*#adding-a-view/)
     expect(fileSystem.listSync('/log/snapshots')).toEqual(['daily'])
     expect(fileSystem.listSync('/log/consumers')).toEqual([HOLD])
   })

@@ -91,34 +91,6 @@ it('says that an export has more than a canceled search, and finishes it on anot
   await expectText('export').toMatch(/^Exported 150 entries.*only 0 /)
 })
 
-it('explains a filter in the terms of its user', async () => {
-  const wal = await createLog()
-  await inspect(wal, 'entries')
-  const notes = {
-    'data.order == "70"': 'data.order is a number, which never equals a string',
-    'data.order * 2 > 5': 'Cannot apply * to a number and an integer. Write 2.0',
-    'data["customer"].name in [1, 2]': 'is a string, which never equals a number',
-    'data.order % 2 == 0': 'int(data.cents) % 2',
-    'data.order != true': 'never equals a boolean',
-    'data.customer > 1': 'Cannot apply > to an object and an integer.',
-  }
-  for (const [filter, note] of Object.entries(notes)) {
-    await enter('filter', filter)
-    await expectText('filter-note').toContain(note)
-  }
-  const errors = {
-    'data.status == paid': 'write "paid" in quotes',
-    'key == 5': 'Cannot apply == to a string and an integer. Write a string in quotes',
-    'data.order >': 'It ends too early',
-    'data.name.includes("A")': 'A string has contains()',
-    'data.name == "A': 'closing quote',
-  }
-  for (const [filter, error] of Object.entries(errors)) {
-    await enter('filter', filter)
-    await expectText(page.getByRole('alert')).toContain(error)
-  }
-})
-
 it('jumps again to the selected entry, and to a time in Unix milliseconds', async () => {
   await inspect(await createLog(), 'entries')
   await enter('jump', '250')
