@@ -66,7 +66,7 @@ export interface CursorOptions<T> {
   mergeCommits?: (() => boolean) | undefined
   /** If true, each entry's data is a copy instead of a view of the chunk's buffer. */
   copy?: boolean
-  /** The reader changes nothing, so a live cursor may deliver frozen entries whose payloads are views of a cache. */
+  /** The reader changes nothing, so a live cursor may deliver payloads that are views of a cache. */
   readOnly?: boolean
   /** Return false to skip an entry. The chunk's range still covers it. An exception fails the cursor. */
   filter?: (entry: Entry<T>) => boolean

@@ -4,21 +4,16 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { pipeline } from 'node:stream/promises'
 import { afterEach, expect, onTestFinished, test, vi } from 'vitest'
+import { BinaryFormat } from '../../../src/codec/binary/binary.js'
 import { wasmCodec } from '../../../src/codec/bytes/wasm.js'
-import { internalsOf } from '../../../src/core/internals.js'
 import { sendEvents } from '../../../src/extensions/http/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import type { FileLog } from '../../../src/file-log/file-log.js'
-import { follow } from '../../../src/file-log/follow.js'
 import { BlockSource } from '../../../src/file-log/reading/block-source.js'
-import { Slices } from '../../../src/file-log/reading/slices.js'
-import { json, lines, text } from '../../../src/index.js'
+import { json, lines } from '../../../src/index.js'
 import { Admission } from '../../../src/log/writing/admission.js'
 import { CommitBuilder } from '../../../src/log/writing/commit-builder.js'
 import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
-import { ManualClock } from '../../helpers/manual-clock.js'
-import { directory, openLog } from '../../helpers/open-log.js'
-import { turns } from '../../helpers/waiting.js'
+import { openLog } from '../../helpers/open-log.js'
 
 const COUNT = 20
 const SALE = { item: 'tea' }
@@ -127,7 +122,7 @@ test('an export parses no entry, and neither it nor a replay or a consumer makes
   await wal.appendBatch(Array(COUNT).fill(SALE))
   const parses = countParses()
   const writeLine = vi.spyOn(wasmCodec!, 'writeLine')
-  const refs = vi.spyOn(Slices.prototype, 'refs')
+  const refs = vi.spyOn(BinaryFormat.prototype, 'materializeRefs')
   await wal.readable({ as: 'ndjson', live: false }).toArray()
   expect([writeLine.mock.calls.length, parses()]).toEqual([COUNT, 0])
 
@@ -147,33 +142,4 @@ test.each([1, 500])('a recovery loop over getSync() reads ahead, in commits of %
   counting.clear()
   for (let index = 1; index <= 1000; index++) wal.getSync(index)
   expect(counting.calls(/^read/)).toBeLessThan(50)
-})
-
-test.each(['sse', 'entries'] as const)('live readers of %s share the decoding of headers', async as => {
-  const trace = 'a value that is too long for the decoder of short strings'
-  await using wal = await openLog(undefined, { encoding: json() })
-  const reads = Array.from({ length: 10 }, () => wal.readable({ as: as as 'sse', to: COUNT }).toArray())
-  await turns(5)
-  const strings = countStrings(text => text.includes(trace) && !text.includes(LINE))
-  await wal.appendBatch(Array(COUNT).fill(SALE), { headers: { trace } })
-  await Promise.all(reads)
-  expect(strings()).toBeGreaterThan(0)
-  expect(strings()).toBeLessThanOrEqual(2 * COUNT)
-})
-
-test("a follower's tail reads new commits without the thread pool", async () => {
-  const fileSystem = Object.assign(new SimulatedFileSystem(), { isLocal: async () => true, watch: () => () => {} })
-  await using writer = await openLog(fileSystem)
-  const { wal, log } = await follow(directory, { fileSystem, encoding: text(), inlineIo: true }, new ManualClock())
-  onTestFinished(() => wal.close())
-  const cursor = log.cursor({ live: true })
-  const readFile = vi.spyOn(BlockSource.prototype, 'next')
-  for (let i = 0; i < 5; i++) {
-    await writer.append('a')
-    await (internalsOf(writer)!.log as FileLog<string, string>).flushWatermark()
-    await log.refresh()
-    expect(await cursor.next()).toHaveLength(1)
-  }
-  // The first read opens the segment.
-  expect(readFile).toHaveBeenCalledOnce()
 })

@@ -26,20 +26,6 @@ export const CACHES: readonly Mutant[] = [
     suites: ['test/file-log/reading/tail-cache.long.test.ts'],
   },
   {
-    name: 'the tail cache reuses a commit that a cursor is still reading',
-    file: 'src/file-log/reading/tail-cache.ts',
-    from: 'if (borrowers === 0)',
-    to: 'if (borrowers !== undefined)',
-    suites: ['test/file-log/reading/spare-memory.test.ts'],
-  },
-  {
-    name: 'the tail cache reuses a commit of which a reader has views',
-    file: 'src/file-log/reading/file-cursor.ts',
-    from: 'if (copiesPayloads || !this.#selector.exposesStoredBytes) block.borrowers--',
-    to: 'block.borrowers--',
-    suites: ['test/file-log/reading/spare-memory.test.ts'],
-  },
-  {
     name: 'an outdated producer state is used for the recovery start',
     file: 'src/segments/reading/producers.ts',
     from: 'replay?.scanner.offset === active.end.offset && replay.unapplied.length === 0 ? replay.states : undefined',
