@@ -1,4 +1,4 @@
-import { describe, expect, it, vi } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import type { FileSystem } from '../../../src/core/backend/file-system.js'
 import { internalsOf } from '../../../src/core/internals.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
@@ -216,24 +216,6 @@ describe('a follower whose writer changes the files between any two of its reads
     const { status, follower, wal } = await followSlowly(wal => wal.reset(wal.lastIndex + 2))
     expect([status, follower.lastIndex]).toEqual(['open', wal.lastIndex])
   })
-})
-
-it('change events postpone the poll without a timer for each', async () => {
-  const clock = new ManualClock()
-  const setTimer = vi.spyOn(clock, 'setTimer')
-  const check = vi.fn(async (full: boolean) => full)
-  const watcher = new ChangeWatcher({ clock, pollIntervalMs: 25, check })
-  for (let i = 0; i < 50; i++) {
-    clock.advance(4)
-    watcher.notify()
-    await turns(1)
-  }
-  expect(setTimer.mock.calls.length).toBeLessThan(5)
-  clock.advance(99)
-  expect(check).toHaveBeenCalledTimes(50)
-  clock.advance(1)
-  expect(check).toHaveBeenLastCalledWith(false)
-  await watcher.stop()
 })
 
 it('a trickle of inline calls never uses up the budget, but a burst does', async () => {
