@@ -1,14 +1,13 @@
-import { createEntry } from '../../core/entry.js'
 import type { Entry } from '../../core/types/entries.js'
-import { type BufferLocation, BufferView } from '../bytes/buffers.js'
 import type { Window } from '../bytes/memory.js'
 import { readU64 } from '../bytes/u64.js'
-import { ENTRY_HEADER_BYTES, entryAt, plainDataAt, plainKeyAt } from './entry.js'
+import { entryAt, payloadEndAt, plainDataAt, plainEntryAt, plainKeyAt } from './entry.js'
+import type { WindowContent } from './window-content.js'
 
 /** Like `entryAt`, but returns an EntryRef for a plain entry. Whatever can be malformed is still decoded at once. */
-export function refAt(window: Window, location: BufferLocation, position: number, index: number): Entry<Buffer> {
-  const dataAt = plainDataAt(window, position)
-  return dataAt < 0 ? entryAt(window, location, position, index) : new EntryRef(window, position, dataAt, index)
+export function refAt(content: WindowContent, position: number, index: number): Entry<Buffer> {
+  const dataAt = plainDataAt(content.window, position)
+  return dataAt < 0 ? entryAt(content, position, index) : new EntryRef(content, position, dataAt, index)
 }
 
 /**
@@ -17,25 +16,28 @@ export function refAt(window: Window, location: BufferLocation, position: number
  * decoded entry does. Code that may hold one uses the type `StoredEntry`.
  */
 export class EntryRef implements Entry<Buffer> {
-  declare readonly window: Window
+  declare readonly content: WindowContent
   declare readonly position: number
   declare readonly dataAt: number
   declare readonly index: number
 
-  constructor(window: Window, position: number, dataAt: number, index: number) {
-    this.window = window
+  constructor(content: WindowContent, position: number, dataAt: number, index: number) {
+    this.content = content
     this.position = position
     this.dataAt = dataAt
     this.index = index
   }
 
+  get window(): Window {
+    return this.content.window
+  }
+
   get dataEnd(): number {
-    return this.position + ENTRY_HEADER_BYTES + this.window.words[(this.position >> 2) + 1]!
+    return payloadEndAt(this.window, this.position)
   }
 
   get data(): Buffer {
-    const { buffer, byteOffset } = this.window.bytes
-    return new BufferView(buffer, byteOffset + this.dataAt, this.dataEnd - this.dataAt)
+    return this.content.view(this.dataAt, this.dataEnd)
   }
 
   get term(): number {
@@ -51,33 +53,19 @@ export class EntryRef implements Entry<Buffer> {
   }
 
   get key(): string | undefined {
-    return plainKeyAt(this.window, this.position)
+    return plainKeyAt(this.content, this.position)
   }
 
   get version(): number | undefined {
-    return this.key === undefined ? undefined : versionOf(this)
+    return this.toEntry(undefined).version
   }
 
-  /** Returns an ordinary entry whose data is still to be set. */
-  toEntry(): Entry<unknown> {
-    const { index, term, timestamp, checksum, key } = this
-    const entry = createEntry(index, term, timestamp, undefined, checksum)
-    if (key === undefined) return entry
-    entry.key = key
-    entry.version = versionOf(this)
-    return entry
+  toEntry<T>(data: T): Entry<T> {
+    return plainEntryAt(this.content, this.position, this.index, data)
   }
 
-  /** The data is followed by zeros up to a whole word. */
-  isAscii(): boolean {
-    const { dataAt, dataEnd } = this
-    const { words } = this.window
-    let bits = dataAt === dataEnd ? 0 : words[dataAt >> 2]! >>> (8 * (dataAt & 3))
-    for (let word = (dataAt >> 2) + 1; word < (dataEnd + 3) >> 2; word++) bits |= words[word]!
-    return (bits & 0x80808080) === 0
+  /** See `WindowContent.text()`. */
+  text(): string | Buffer {
+    return this.content.text(this.dataAt, this.dataEnd)
   }
-}
-
-function versionOf({ window, position }: EntryRef): number {
-  return window.words[(position + ENTRY_HEADER_BYTES) >> 2]!
 }

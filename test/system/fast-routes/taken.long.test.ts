@@ -126,10 +126,13 @@ test('an export parses no entry, and neither it nor a replay or a consumer makes
   await wal.readable({ as: 'ndjson', live: false }).toArray()
   expect([writeLine.mock.calls.length, parses()]).toEqual([COUNT, 0])
 
+  const texts = vi.spyOn(BinaryFormat.prototype, 'materializeTexts')
   await wal.replay().toArray()
+  expect(texts.mock.results.map(({ value }) => value.length)).toEqual([COUNT])
+
   void wal.consumer('mailer').run(() => {})
   await wal.waitForProcessed('mailer', COUNT)
-  expect(refs.mock.results.map(({ value }) => value.length)).toEqual([COUNT, COUNT, COUNT])
+  expect(refs.mock.results.map(({ value }) => value.length)).toEqual([COUNT, COUNT])
 })
 
 test.each([1, 500])('a recovery loop over getSync() reads ahead, in commits of %i entries', async batchSize => {
