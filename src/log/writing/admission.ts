@@ -171,10 +171,7 @@ export class Admission<In, Commit extends QueuedCommit> {
     if (producer !== undefined) this.#conditions.assertRoomFor(producer.id)
     if (rotationValue !== undefined) this.#writer.rotateIfChanged(rotationValue)
     const keys = [{ index, key, version: 1, firstVersion: undefined }]
-    const assignment = { lastIndex: index, keys, producer }
-    this.#writer.prepareFor(assignment)
-    this.#addEntry(payload, options ?? NO_METADATA, assignment)
-    this.#conditions.firstAccepted(key, assignment)
+    this.#admit(payload, options ?? NO_METADATA, { lastIndex: index, keys, producer })
     return index
   }
 

@@ -1,20 +1,18 @@
-/* A writer remembers the versions of recent keys. They must always agree with the key index, which readers use. */
+/* A writer indexes a key when it accepts the entry. Readers and table files must show only what is committed. */
 
-import { expect, onTestFinished, test, vi } from 'vitest'
+import { expect, test } from 'vitest'
 import type { Log } from '../../../src/core/backend/log.js'
 import { internalsOf } from '../../../src/core/internals.js'
-import { resize } from '../../../src/core/tuning.js'
 import type { Wal } from '../../../src/core/types/log.js'
 import { DiskSwitch } from '../../../src/extensions/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import fc from '../../helpers/fast-check.js'
-import { ManualClock } from '../../helpers/manual-clock.js'
-import { openLog } from '../../helpers/open-log.js'
+import { directory, openLog } from '../../helpers/open-log.js'
 import { until, walError } from '../../helpers/waiting.js'
 
 const logOf = (wal: Wal<string>) => internalsOf(wal)!.log as unknown as Log<string>
 
-const KEYS = ['a', 'b', 'c', 'a key that is long enough to be copied']
+const KEYS = ['a', 'b', 'c', 'a key that is higher than the others']
 const keys = fc.constantFrom(...KEYS)
 
 /** `back` selects an index, counted from the end of the log. */
@@ -30,8 +28,7 @@ const operations: Record<string, (wal: Wal<string>, key: string, back: number) =
   rotate: wal => wal.rotate(),
 }
 
-test.each([2, 8192])('with room for %i keys, no operation leaves a stale version or deletion', async recentKeys => {
-  onTestFinished(resize({ recentKeys }))
+test('no operation leaves a stale version or deletion', async () => {
   const steps = fc.record({ name: fc.constantFrom(...Object.keys(operations)), key: keys, back: fc.nat(5), next: keys })
   const property = fc.asyncProperty(fc.array(steps, { maxLength: 25, size: 'max' }), async steps => {
     await using wal = await openLog()
@@ -56,7 +53,6 @@ test('a key restarts at version 1 once retention has removed its entries', async
 })
 
 test('queued keys are not forgotten with the committed ones', async () => {
-  onTestFinished(resize({ recentKeys: 2 }))
   await using wal = await openLog()
   const committed = wal.appendEntries(KEYS.map(key => ({ data: 'x', key })))
   const rotated = wal.rotate()
@@ -67,32 +63,44 @@ test('queued keys are not forgotten with the committed ones', async () => {
   expect(await wal.version('a')).toBe(3)
 })
 
-test('a log forgets its committed keys, and only those, once it is idle, whatever other logs do', async () => {
-  const fs = new SimulatedFileSystem()
-  const disk = new DiskSwitch(fs)
-  const clock = new ManualClock()
-  await using wal = await openLog(fs, { clock })
-  await using other = await openLog()
-  await wal.appendEntries(KEYS.map(key => ({ data: 'x', key })))
-  const lookUp = vi.spyOn(internalsOf(wal)!.log.keyIndex, 'visit')
-  expect(logOf(wal).writer.conditions.version('a')).toBe(1)
-  expect(lookUp).not.toHaveBeenCalled()
+test('each table file is the one that a scan gives, however many segments were queued together', async () => {
+  const append = fc.record({ key: fc.option(fc.nat(40), { nil: undefined }), deletes: fc.nat(15), waits: fc.nat(150) })
+  const inputs = [fc.array(append, { maxLength: 900, size: 'max' }), fc.constantFrom(1, 7, 90, 400)] as const
+  const property = fc.asyncProperty(...inputs, async (appends, maxEntries) => {
+    const fs = new SimulatedFileSystem()
+    const wal = await openLog(fs, { rotation: { maxEntries } })
+    const versions = new Map<string, number>()
+    const calls: Promise<unknown>[] = [wal.append('x', { key: 'odd' })]
+    for (const { key: number, deletes, waits } of appends.slice(0, 60 * maxEntries)) {
+      // Half of the entries have one key, whose postings then take several blocks.
+      const key = number === undefined ? undefined : number > 20 ? 'even' : `key-${number}`
+      const expectedVersion = versions.get(key!) ?? 0
+      versions.set(key!, expectedVersion + 1)
+      calls.push(
+        wal.append('x', key === undefined ? {} : { key, expectedVersion, deletes: deletes ? undefined : 'earlier' }),
+      )
+      if (waits > 0) continue
+      await calls.at(calls.length >> 1)
+      expect(await wal.replay({ key: 'even' }).toArray()).toSatisfy(isAscending)
+    }
+    await Promise.all([...calls, wal.rotate()])
+    const sealedCount = wal.segments().length - 1
+    await wal.close()
 
-  disk.set('held')
-  // Otherwise close() would wait for the disk, and a failed assertion would show as a timeout.
-  using _ = { [Symbol.dispose]: () => disk.set('ok') }
-  const queued = wal.append('x', { key: 'b' })
-  await other.append('x', { key: 'a' })
-  clock.advance(1000)
-  expect(logOf(wal).writer.conditions.version('a')).toBe(1)
-  expect(lookUp).not.toHaveBeenCalled()
-
-  clock.advance(1000)
-  expect(['a', 'b'].map(key => logOf(wal).writer.conditions.version(key))).toEqual([1, 2])
-  expect(lookUp.mock.calls.map(([key]) => key)).toEqual(['a'])
-  disk.set('ok')
-  await queued
+    const paths = (await fs.list(directory)).filter(name => name.endsWith('.keys')).map(name => `${directory}/${name}`)
+    const contents = () => paths.map(path => fs.contents(path).toString('hex'))
+    const saved = contents()
+    expect(paths).toHaveLength(sealedCount)
+    for (const path of paths) fs.remove(path)
+    await (await openLog(fs)).close()
+    expect(contents()).toEqual(saved)
+  })
+  await fc.assert(property, { numRuns: 25 })
 })
+
+function isAscending(entries: { version?: number }[]): boolean {
+  return entries.every(({ version }, i) => i === 0 || version === entries[i - 1]!.version! + 1)
+}
 
 test.each([
   ['broken', 'WAL_FAILED'],
@@ -104,6 +112,7 @@ test.each([
   new DiskSwitch(fs).set(state)
   const rejected = walError(wal.append('x', { key: 'a' }), code)
   await until(() => wal.status !== 'open')
+  expect(logOf(wal).writer.conditions.version('a')).toBe(wal.status === 'paused' ? 2 : 1)
   await Promise.all([wal.close(), rejected])
   expect(logOf(wal).writer.conditions.version('a')).toBe(1)
 })

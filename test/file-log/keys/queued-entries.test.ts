@@ -1,0 +1,20 @@
+import { expect, test } from 'vitest'
+import { DiskSwitch } from '../../../src/extensions/testing/disk-switch.js'
+import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
+import { openLog } from '../../helpers/open-log.js'
+import { expectIndexMatchesScan } from './fixture.js'
+
+test('readers see no key of a queued entry', async () => {
+  const fs = new SimulatedFileSystem()
+  const disk = new DiskSwitch(fs)
+  await using wal = await openLog(fs)
+  await wal.appendEntries(['odd', 'even'].map(key => ({ data: 'x', key })))
+  disk.set('held')
+  // Otherwise close() would wait for the disk, and a failed assertion would show as a timeout.
+  using _ = { [Symbol.dispose]: () => disk.set('ok') }
+  const queued = [wal.append('x', { key: 'odd' }), wal.append('x', { key: 'absent' }), wal.deleteKey('even', 'x')]
+  await expectIndexMatchesScan(wal)
+  expect(await wal.versions('even')).toEqual({ first: 1, last: 1 })
+  disk.set('ok')
+  await Promise.all(queued)
+})
