@@ -1,5 +1,6 @@
 import { conversionCount } from '../codec/encodings/conversion.js'
-import { acquireScratch, encodeToScratch, releaseScratch } from '../codec/encodings/encoding.js'
+import { acquireScratch, decodeAsStored, encodeToScratch, releaseScratch } from '../codec/encodings/encoding.js'
+import { attempt, differences } from '../codec/encodings/json-tree.js'
 import { VerbatimLine } from '../codec/encodings/verbatim.js'
 import type { RotationValue } from '../core/backend/admission.js'
 import type { LogBackend, StoredEntries } from '../core/backend/log.js'
@@ -12,6 +13,7 @@ import { isValidKey, MAX_KEY_BYTES, NEWEST_RECORD } from '../core/keys.js'
 import type { Entry, EntryInput } from '../core/types/entries.js'
 import type { StreamInputOptions } from '../core/types/write-streams.js'
 import { invalidOption, show } from '../core/validate.js'
+import { printable } from '../util/printable.js'
 import { isSameInput, isSameRecord } from './atomic-appender.js'
 import { FetchedEntries } from './fetched-entries.js'
 import { checkUniqueBy, needsTime } from './input.js'
@@ -197,7 +199,15 @@ export class UniqueBy {
       if (isErased(stored) || isDeletion(stored)) continue
       if (isSameRecord(encoding, stored, sent) || isSameInput(encoding, stored, sent, given)) return this.#repeat(index)
     }
-    return otherData(key, latest.index)
+    return otherData(key, latest.index, this.#differingFields(this.#entryAt(latest.index)!, sent))
+  }
+
+  /** Only their names, because the values can be secret. */
+  #differingFields(stored: Entry<Buffer>, sent: Buffer): string[] {
+    if (isErased(stored) || isDeletion(stored)) return []
+    const decode = (data: Buffer) => attempt(() => decodeAsStored(this.#log.encoding, Buffer.from(data), stored))
+    const paths = differences(decode(stored.data), decode(sent))
+    return paths.filter(path => path.length > 0).map(path => `data.${path.join('.')}`)
   }
 
   #unconverted(data: unknown): Buffer {
@@ -222,7 +232,8 @@ function noId(id: unknown): Error {
   )
 }
 
-function otherData(key: string, index: number): WalError {
-  const message = `Entry ${index} has the id ${show(key)} with other data, or has deleted it. This record was not stored. To store corrections, make the record's revision a part of its id, in a new log.`
+function otherData(key: string, index: number, fields: string[] = []): WalError {
+  const where = fields.length === 0 ? ', or has deleted it' : ` in ${printable(fields.join(', '), 200)}`
+  const message = `Entry ${index} has the id ${show(key)} with other data${where}. This record was not stored. To store corrections, make the record's revision a part of its id, in a new log.`
   return new WalError('WAL_MISMATCH', message, { key, index })
 }

@@ -18,13 +18,9 @@ export function differOnlyInGenerated(
   const run = (record: unknown) => attempt(() => rerun(copyOf(record)))
   const source = aligned(given, sent)
 
-  // An entry that was stored before the schema dropped a field still has it.
-  let paths = differences(sent, stored)
-  const isDropped = (path: Path) => valueAt(sent, path) === undefined && isSameAt(path, stored, given)
-  if (paths.some(isDropped)) {
-    const storedToday = run(stored)
-    paths = paths.filter(path => !isDropped(path) || storedToday === FAILED || valueAt(storedToday, path) !== undefined)
-  }
+  // The entry may be from an earlier schema, which did not drop or convert a field.
+  const storedToday = run(stored)
+  const paths = differences(sent, stored).filter(path => storedToday === FAILED || !isSameAt(path, sent, storedToday))
   if (paths.length === 0) return true
   if (paths.some(path => valueAt(source, path) !== undefined || valueAt(sent, path) === undefined)) return false
 
