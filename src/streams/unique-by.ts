@@ -1,6 +1,6 @@
 import { conversionCount } from '../codec/encodings/conversion.js'
 import { acquireScratch, decodeAsStored, encodeToScratch, releaseScratch } from '../codec/encodings/encoding.js'
-import { attempt, differences } from '../codec/encodings/json-tree.js'
+import { attempt, differences, FAILED } from '../codec/encodings/json-tree.js'
 import { VerbatimLine } from '../codec/encodings/verbatim.js'
 import type { RotationValue } from '../core/backend/admission.js'
 import type { LogBackend, StoredEntries } from '../core/backend/log.js'
@@ -21,6 +21,7 @@ import { sourceValue } from './producer.js'
 import { recordError } from './record-error.js'
 import { RecordTimes } from './record-times.js'
 import type { RotateBy } from './rotate-by.js'
+import { isConverted, withStoredValues } from './stored-values.js'
 import { alwaysFittingBytes, assertBatchFits } from './unstorable.js'
 
 type WriterLog = LogBackend<unknown, never>
@@ -31,6 +32,8 @@ type Outcome = number | 'repeat' | 'unloaded' | WalError
 /** What the encoding and the application's functions have returned for a valid record. */
 interface Candidate {
   readonly key: string
+  /** The id of the record as it was written, which is the key that 0.3.0 has stored. */
+  readonly writtenKey: string
   readonly payload: Uint8Array
   readonly entry: EntryInput<unknown> | undefined
   /** The data as it was written, if a schema has converted it. */
@@ -98,17 +101,20 @@ export class UniqueBy {
   #prepare(chunk: unknown, entry: EntryInput<unknown> | undefined): Candidate | WalError {
     this.#fetched?.release()
     const data = entry === undefined ? chunk : entry.data
-    const conversions = data instanceof VerbatimLine ? 0 : conversionCount()
+    const conversions = conversionCount()
     let payload: Uint8Array
     try {
       payload = encodeToScratch(this.#log.encoding, data as never, this.#maxEntryBytes)
     } catch (error) {
       return recordError(error)
     }
-    const isConverted = data instanceof VerbatimLine ? payload !== data.bytes : conversionCount() > conversions
+    const converted = isConverted(data, payload, conversions) ? { from: data } : undefined
 
-    const record = sourceValue(chunk)
-    const key = this.#idOf(record, entry)
+    const written = sourceValue(chunk)
+    const record = converted ? withStoredValues(this.#log.encoding, chunk, payload, entry !== undefined) : written
+    const [key, writtenKey = key] = record === written ? [this.#idOf(written)] : this.#idsOf(record, written)
+    const hasOwnKey = (entry?.key ?? writtenKey) !== writtenKey
+    if (hasOwnKey || (entry?.expectedVersion ?? entry?.deletes) !== undefined) throw invalidOption(OWN_KEY)
     if (payload.length > this.#fittingBytes || entry?.headers !== undefined) {
       try {
         assertBatchFits(
@@ -121,12 +127,23 @@ export class UniqueBy {
       }
     }
 
-    const time = this.#times?.timeOf(record)
-    const rotationValue = this.#rotateBy?.valueFor(chunk)
-    return { key, payload, entry, converted: isConverted ? { from: data } : undefined, time, rotationValue }
+    const time = this.#times?.timeOf(written)
+    const rotationValue = this.#rotateBy?.ofRecord(record)
+    return { key, writtenKey, payload, entry, converted, time, rotationValue }
   }
 
-  #idOf(record: unknown, entry: EntryInput<unknown> | undefined): string {
+  /** The function needs to accept only one of the two forms. If it counts its calls, the second has spoiled its count. */
+  #idsOf(record: unknown, written: unknown): [key: string, writtenKey?: string] {
+    const writtenKey = attempt(() => this.#idOf(written))
+    const key = attempt(() => this.#idOf(record))
+    if (key === writtenKey && key !== FAILED) return [key as string]
+
+    const again = this.#idOf(key === FAILED ? written : record)
+    if (again !== (key === FAILED ? writtenKey : key)) throw refusedResult(KEEPS_STATE)
+    return writtenKey === FAILED ? [again] : [again, writtenKey as string]
+  }
+
+  #idOf(record: unknown): string {
     const uniqueBy = this.#uniqueBy
     const id = uniqueBy(record as never)
     const key = typeof id === 'bigint' || Number.isSafeInteger(id) ? String(id) : id
@@ -134,15 +151,13 @@ export class UniqueBy {
       refusePromise('uniqueBy', id)
       throw noId(id)
     }
-    if (entry !== undefined && ((entry.key ?? key) !== key || (entry.expectedVersion ?? entry.deletes) !== undefined))
-      throw invalidOption(OWN_KEY)
     return key
   }
 
   // ---- The log
 
   #store(candidate: Candidate): Outcome {
-    const { key, payload } = candidate
+    const { key, writtenKey, payload } = candidate
     const { writer } = this.#log
     // A log that has failed or closed cannot vouch for a repeat either.
     writer.assertOpen()
@@ -152,6 +167,8 @@ export class UniqueBy {
     if (next !== undefined) return this.#repeat(next)
 
     const latest = writer.conditions.latest(key)
+    if (latest.index === 0 && writtenKey !== key && writer.conditions.latest(writtenKey).index > 0)
+      return this.#store({ ...candidate, key: writtenKey })
     if (latest.index === 0) return this.#appendNew(candidate)
     if (this.#stored?.match(latest.index, key, payload)) return this.#repeat(latest.index)
     return this.#compare(candidate, latest)
@@ -222,6 +239,9 @@ export class UniqueBy {
 
 const WITHOUT_IDS =
   "The entries of this log have no ids, so 'uniqueBy' would store their records again. Nothing was appended. Use a new log, and pipe the data of these entries into it first"
+
+const KEEPS_STATE =
+  'uniqueBy() has returned two ids for one record. Compute the same id in an earlier stage, put it into a field, and return that field'
 
 const OWN_KEY =
   "With 'uniqueBy', the id is the key, so an entry cannot have another key, 'expectedVersion' or 'deletes'"

@@ -1,0 +1,42 @@
+import { conversionCount } from '../codec/encodings/conversion.js'
+import { decodeAsStored } from '../codec/encodings/encoding.js'
+import { isContainer } from '../codec/encodings/json-tree.js'
+import { VerbatimLine } from '../codec/encodings/verbatim.js'
+import type { Encoding } from '../core/types/entries.js'
+import { isObject } from '../util/plain-object.js'
+import { sourceValue } from './producer.js'
+
+/** `conversions` is the conversionCount() from before `data` was encoded. */
+export function isConverted(data: unknown, payload: Uint8Array, conversions: number): boolean {
+  return data instanceof VerbatimLine ? payload !== data.bytes : conversionCount() > conversions
+}
+
+const NO_ENTRY = { index: 0, term: 0, timestamp: 0, checksum: 0 }
+
+/** What `uniqueBy` and `rotateBy` get for a converted chunk: its own fields, each with the value that the log stores. */
+export function withStoredValues(
+  encoding: Encoding<never, unknown>,
+  chunk: unknown,
+  payload: Uint8Array,
+  isEntry: boolean,
+): unknown {
+  const data = decodeAsStored(encoding, Buffer.from(payload), NO_ENTRY)
+  return merged(sourceValue(chunk), isEntry ? { data } : data)
+}
+
+/**
+ * Returns `given` itself if no value differs. It keeps a dropped field, which may be the id, and a Date. An absent or
+ * empty field gains no default, which may differ for each copy.
+ */
+function merged(given: unknown, stored: unknown): unknown {
+  if (!isObject(given)) return (given ?? '') === '' && stored !== null ? given : stored
+  if (!isContainer(given) || !isContainer(stored) || Array.isArray(given) !== Array.isArray(stored)) return given
+  let result = given
+  for (const name in given) {
+    const value = Object.hasOwn(stored, name) ? merged(given[name], stored[name]) : given[name]
+    if (value === given[name]) continue
+    if (result === given) result = (Array.isArray(given) ? [...given] : { ...given }) as typeof given
+    result[name] = value
+  }
+  return result
+}
