@@ -110,7 +110,7 @@ export class RecordTimes {
 }
 
 /** A time without an offset counts as UTC. Otherwise, a record would look newer on a host in another time zone. */
-function parseTime(text: string): number {
+export function parseTime(text: string): number {
   if (text.length === 24 && text[23] === 'Z' && text[10] === 'T') return Date.parse(text)
   const match = ISO_TIME.exec(text)
   if (match === null) return Number.NaN

@@ -1,5 +1,11 @@
 import { conversionCount } from '../codec/encodings/conversion.js'
-import { acquireScratch, decodeAsStored, encodeToScratch, releaseScratch } from '../codec/encodings/encoding.js'
+import {
+  acquireScratch,
+  decodeAsStored,
+  decodeData,
+  encodeToScratch,
+  releaseScratch,
+} from '../codec/encodings/encoding.js'
 import { attempt, differences, FAILED } from '../codec/encodings/json-tree.js'
 import { VerbatimLine } from '../codec/encodings/verbatim.js'
 import type { RotationValue } from '../core/backend/admission.js'
@@ -10,6 +16,7 @@ import { asCopy } from '../core/depth.js'
 import { isErased } from '../core/erased.js'
 import { WalError } from '../core/errors.js'
 import { isValidKey, MAX_KEY_BYTES, NEWEST_RECORD } from '../core/keys.js'
+import { REPLACES, replacesHeader } from '../core/replaced.js'
 import type { Entry, EntryInput } from '../core/types/entries.js'
 import type { StreamInputOptions } from '../core/types/write-streams.js'
 import { invalidOption, show } from '../core/validate.js'
@@ -17,6 +24,7 @@ import { printable } from '../util/printable.js'
 import { isSameInput, isSameRecord } from './atomic-appender.js'
 import { FetchedEntries } from './fetched-entries.js'
 import { checkUniqueBy, needsTime } from './input.js'
+import { revisionOf } from './newest-by.js'
 import { sourceValue } from './producer.js'
 import { recordError } from './record-error.js'
 import { RecordTimes } from './record-times.js'
@@ -53,6 +61,7 @@ export class UniqueBy {
   lastMatched = 0
   readonly #log: WriterLog
   readonly #uniqueBy: (record: never) => unknown
+  readonly #newestBy: ((record: never) => unknown) | undefined
   readonly #times: RecordTimes | undefined
   readonly #rotateBy: RotateBy | undefined
   /** A file log compares in place. JetStream has to fetch its entries. */
@@ -68,6 +77,7 @@ export class UniqueBy {
     checkUniqueBy(call, log, options)
     this.#log = log
     this.#uniqueBy = options.uniqueBy!
+    this.#newestBy = options.newestBy
     this.#times = options.timeOf && new RecordTimes(options.timeOf, log, index => this.#entryAt(index)?.timestamp)
     this.#rotateBy = rotateBy
     this.#stored = log.storedEntries?.()
@@ -202,21 +212,46 @@ export class UniqueBy {
   }
 
   /** Compares by value, with each entry of the key. It has several if the application has appended to it. */
-  #compare({ key, payload, converted }: Candidate, latest: { index: number; version: number }): Outcome {
+  #compare(candidate: Candidate, latest: { index: number; version: number }): Outcome {
+    const { key, payload, converted } = candidate
     const { encoding, keyIndex, writer, committedIndex } = this.#log
     const sent = Buffer.from(payload)
     const given = converted && this.#unconverted(converted.from)
     const range = { firstIndex: writer.conditions.firstIndex, lastIndex: Math.min(latest.index - 1, committedIndex) }
     const indexes = [latest.index]
-    if (latest.version > 1) keyIndex.visit(key, range, index => indexes.push(index) > 0)
 
     for (const index of indexes) {
       const stored = this.#entryAt(index)
       if (stored === undefined) return 'unloaded'
-      if (isErased(stored) || isDeletion(stored)) continue
-      if (isSameRecord(encoding, stored, sent) || isSameInput(encoding, stored, sent, given)) return this.#repeat(index)
+      const isLive = !isErased(stored) && !isDeletion(stored)
+      if (isLive && (isSameRecord(encoding, stored, sent) || isSameInput(encoding, stored, sent, given)))
+        return this.#repeat(index)
+      if (index < latest.index) continue
+
+      const outcome = isLive ? this.#keepNewest(candidate, sent, stored) : undefined
+      if (outcome !== undefined) return outcome
+      if (latest.version > 1) keyIndex.visit(key, range, index => indexes.push(index) > 0)
     }
     return otherData(key, latest.index, this.#differingFields(this.#entryAt(latest.index)!, sent))
+  }
+
+  /** Returns undefined if neither is newer. */
+  #keepNewest({ key, entry }: Candidate, sent: Buffer, stored: Entry<Buffer>): Outcome | undefined {
+    const newestBy = this.#newestBy
+    if (newestBy === undefined) return undefined
+    const { encoding, writer, lastIndex } = this.#log
+    const { index, data } = stored
+    const known = revisionOf(newestBy, decodeData(encoding, Buffer.from(data), index, stored))
+    const next = { ...stored, index: lastIndex + 1, timestamp: writer.conditions.now(), headers: entry?.headers ?? {} }
+    const offered = revisionOf(newestBy, decodeData(encoding, Buffer.from(sent), next.index, next))
+    if (offered <= known) return offered < known ? this.#repeat(index) : undefined
+
+    const correction = { ...entry, data: sent, key, [REPLACES]: replacesHeader(stored, data) }
+    try {
+      return writer.admission.acceptEncoded([correction], { expectedLastIndex: lastIndex }).lastIndex
+    } catch (error) {
+      return recordError(error)
+    }
   }
 
   /** Only their names, because the values can be secret. */
@@ -254,6 +289,6 @@ function noId(id: unknown): Error {
 
 function otherData(key: string, index: number, fields: string[] = []): WalError {
   const where = fields.length === 0 ? ', or has deleted it' : ` in ${printable(fields.join(', '), 200)}`
-  const message = `Entry ${index} has the id ${show(key)} with other data${where}. This record was not stored. To store corrections, make the record's revision a part of its id, in a new log.`
+  const message = `Entry ${index} has the id ${show(key)} with other data${where}. This record was not stored. To store corrections, let 'newestBy' (--newest-by) return a stored field that rises with each change. Do not change the id.`
   return new WalError('WAL_MISMATCH', message, { key, index })
 }

@@ -1,6 +1,6 @@
 import { EntryRef } from '../../codec/binary/entry-ref.js'
 import { type Decoder, decodeEntry } from '../../codec/encodings/encoding.js'
-import { copyEntry, type StoredEntry } from '../../core/entry.js'
+import { copyEntry, metadataOf, type StoredEntry } from '../../core/entry.js'
 import type { FailedEntry } from '../../core/types/consumers.js'
 import type { Entry } from '../../core/types/entries.js'
 
@@ -17,6 +17,6 @@ export function failedEntry<T>(decoder: Decoder<T> | undefined, stored: StoredEn
   try {
     return decodeWith(decoder, stored)
   } catch {
-    return { ...copyEntry(stored), data: undefined, bytes: Buffer.from(stored.data) }
+    return { ...metadataOf(stored), data: undefined, bytes: Buffer.from(stored.data) }
   }
 }

@@ -5,6 +5,7 @@ import { refusedResult, refusePromise } from '../../core/callbacks.js'
 import { isDeletion } from '../../core/deletions.js'
 import { WalError } from '../../core/errors.js'
 import { internalsOf } from '../../core/internals.js'
+import { missingUndo } from '../../core/replaced.js'
 import type { Entry } from '../../core/types/entries.js'
 import type { WalBase } from '../../core/types/log.js'
 import { onAbort } from '../../util/abort.js'
@@ -171,11 +172,15 @@ export class Fold<T, State> {
 
 /** Returns the state after an entry. */
 export function applyEntry<T, State>(
-  { evolve, onDelete }: ScanLogOptions<T, State>,
+  { evolve, undo, onDelete }: ScanLogOptions<T, State>,
   state: State,
   entry: Entry<T>,
 ): State {
-  const { index, key, firstVersion } = entry
+  const { index, key, firstVersion, replaces } = entry
+  if (replaces !== undefined) {
+    if (undo === undefined) throw missingUndo('scanLog()', index, 'undo: state => state')
+    state = checkedState('undo', state, undo(state, replaces.data, replaces), index)
+  }
   const mustDelete = firstVersion !== undefined && onDelete !== undefined
   const kept = mustDelete ? checkedState('onDelete', state, onDelete(state, key!, entry), index) : state
   if (!isDeletion(entry)) return checkedState('evolve', kept, evolve(kept, entry.data, entry), index)

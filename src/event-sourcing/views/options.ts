@@ -28,6 +28,12 @@ export interface ScanLogOptions<T, State> {
    */
   evolve: (state: State, data: T, entry: Entry<T>) => State
   /**
+   * Takes back what `evolve` has done with a record that is corrected. Required once `newestBy` has stored a correction.
+   *
+   * It gets the old record, and `evolve` then gets the new one. No subscriber sees the state in between.
+   */
+  undo?: ((state: State, data: T, entry: Entry<T>) => State) | undefined
+  /**
    * Gets the state, a deleted key and the entry, and returns the state without that key's data. Required once the log
    * has a `deleteKey()`.
    *
@@ -139,6 +145,7 @@ function checkArguments<T, State>(wal: WalBase<T>, name: string, options: ScanLo
   checkOptions('scanLog()', options, {
     initial: { ...rules.function, required: true },
     evolve: { ...rules.function, required: true },
+    undo: rules.function,
     onDelete: rules.function,
     revision: storeRules.revision,
     migrations: { must: 'be an array', isType: Array.isArray },
