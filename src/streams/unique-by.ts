@@ -42,6 +42,8 @@ interface Candidate {
   readonly key: string
   /** The id of the record as it was written, which is the key that 0.3.0 has stored. */
   readonly writtenKey: string
+  /** Whether the schema has changed more of the id than a type. Two records may then have become one. */
+  readonly isRespelled: boolean
   readonly payload: Uint8Array
   readonly entry: EntryInput<unknown> | undefined
   /** The data as it was written, if a schema has converted it. */
@@ -125,6 +127,8 @@ export class UniqueBy {
     const [key, writtenKey = key] = record === written ? [this.#idOf(written)] : this.#idsOf(record, written)
     const hasOwnKey = (entry?.key ?? writtenKey) !== writtenKey
     if (hasOwnKey || (entry?.expectedVersion ?? entry?.deletes) !== undefined) throw invalidOption(OWN_KEY)
+    const isRespelled = key !== writtenKey && key.replaceAll('"', '') !== writtenKey.replaceAll('"', '')
+    if (isRespelled) entry = { ...entry, data, headers: { ...entry?.headers, [WRITTEN_ID]: writtenKey } }
     if (payload.length > this.#fittingBytes || entry?.headers !== undefined) {
       try {
         assertBatchFits(
@@ -139,7 +143,7 @@ export class UniqueBy {
 
     const time = this.#times?.timeOf(written)
     const rotationValue = this.#rotateBy?.ofRecord(record)
-    return { key, writtenKey, payload, entry, converted, time, rotationValue }
+    return { key, writtenKey, isRespelled, payload, entry, converted, time, rotationValue }
   }
 
   /** The function needs to accept only one of the two forms. If it counts its calls, the second has spoiled its count. */
@@ -167,20 +171,21 @@ export class UniqueBy {
   // ---- The log
 
   #store(candidate: Candidate): Outcome {
-    const { key, writtenKey, payload } = candidate
+    const { key, writtenKey, isRespelled, payload } = candidate
     const { writer } = this.#log
     // A log that has failed or closed cannot vouch for a repeat either.
     writer.assertOpen()
 
     // An export usually repeats its rows in their earlier order, which spares the lookup.
-    const next = this.#stored?.matchNext(key, payload)
+    const matcher = isRespelled ? undefined : this.#stored
+    const next = matcher?.matchNext(key, payload)
     if (next !== undefined) return this.#repeat(next)
 
     const latest = writer.conditions.latest(key)
     if (latest.index === 0 && writtenKey !== key && writer.conditions.latest(writtenKey).index > 0)
-      return this.#store({ ...candidate, key: writtenKey })
+      return this.#store({ ...candidate, key: writtenKey, isRespelled: false })
     if (latest.index === 0) return this.#appendNew(candidate)
-    if (this.#stored?.match(latest.index, key, payload)) return this.#repeat(latest.index)
+    if (matcher?.match(latest.index, key, payload)) return this.#repeat(latest.index)
     return this.#compare(candidate, latest)
   }
 
@@ -213,7 +218,7 @@ export class UniqueBy {
 
   /** Compares by value, with each entry of the key. It has several if the application has appended to it. */
   #compare(candidate: Candidate, latest: { index: number; version: number }): Outcome {
-    const { key, payload, converted } = candidate
+    const { key, writtenKey, isRespelled, payload, converted } = candidate
     const { encoding, keyIndex, writer, committedIndex } = this.#log
     const sent = Buffer.from(payload)
     const given = converted && this.#unconverted(converted.from)
@@ -223,6 +228,8 @@ export class UniqueBy {
     for (const index of indexes) {
       const stored = this.#entryAt(index)
       if (stored === undefined) return 'unloaded'
+      const spelling = stored.headers?.[WRITTEN_ID] ?? writtenKey
+      if (isRespelled && spelling !== writtenKey) return twoSpellings(key, index, spelling, writtenKey)
       const isLive = !isErased(stored) && !isDeletion(stored)
       if (isLive && (isSameRecord(encoding, stored, sent) || isSameInput(encoding, stored, sent, given)))
         return this.#repeat(index)
@@ -275,6 +282,8 @@ export class UniqueBy {
 const WITHOUT_IDS =
   "The entries of this log have no ids, so 'uniqueBy' would store their records again. Nothing was appended. Use a new log, and pipe the data of these entries into it first"
 
+const WRITTEN_ID = 'walrus-written-id'
+
 const KEEPS_STATE =
   'uniqueBy() has returned two ids for one record. Compute the same id in an earlier stage, put it into a field, and return that field'
 
@@ -285,6 +294,11 @@ function noId(id: unknown): Error {
   return refusedResult(
     `uniqueBy() must return a string of 1 to ${MAX_KEY_BYTES} bytes or a safe integer, got ${show(id)}. To skip such records, let the log's schema reject them`,
   )
+}
+
+function twoSpellings(key: string, index: number, first: string, second: string): WalError {
+  const message = `The schema makes one id of ${show(second)} and of ${show(first)}, which entry ${index} has. This record was not stored. If they are one record, skip it with 'onInvalid'. If not, take the id from a field that the schema does not convert, in a new log.`
+  return new WalError('WAL_MISMATCH', message, { key, index })
 }
 
 function otherData(key: string, index: number, fields: string[] = []): WalError {
