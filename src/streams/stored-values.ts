@@ -1,19 +1,12 @@
-import { conversionCount } from '../codec/encodings/conversion.js'
 import { decodeAsStored } from '../codec/encodings/encoding.js'
 import { isContainer } from '../codec/encodings/json-tree.js'
-import { VerbatimLine } from '../codec/encodings/verbatim.js'
 import type { Encoding } from '../core/types/entries.js'
 import { isObject } from '../util/plain-object.js'
 import { sourceValue } from './producer.js'
 
-/** `conversions` is the conversionCount() from before `data` was encoded. */
-export function isConverted(data: unknown, payload: Uint8Array, conversions: number): boolean {
-  return data instanceof VerbatimLine ? payload !== data.bytes : conversionCount() > conversions
-}
-
 const NO_ENTRY = { index: 0, term: 0, timestamp: 0, checksum: 0 }
 
-/** What `uniqueBy` and `rotateBy` get for a converted chunk: its own fields, each with the value that the log stores. */
+/** What `uniqueBy` gets for a converted chunk: its own fields, each with the value that the log stores. */
 export function withStoredValues(
   encoding: Encoding<never, unknown>,
   chunk: unknown,

@@ -29,7 +29,7 @@ import { sourceValue } from './producer.js'
 import { recordError } from './record-error.js'
 import { RecordTimes } from './record-times.js'
 import type { RotateBy } from './rotate-by.js'
-import { isConverted, withStoredValues } from './stored-values.js'
+import { withStoredValues } from './stored-values.js'
 import { alwaysFittingBytes, assertBatchFits } from './unstorable.js'
 
 type WriterLog = LogBackend<unknown, never>
@@ -120,14 +120,15 @@ export class UniqueBy {
     } catch (error) {
       return recordError(error)
     }
-    const converted = isConverted(data, payload, conversions) ? { from: data } : undefined
+    const isConverted = data instanceof VerbatimLine ? payload !== data.bytes : conversionCount() > conversions
+    const converted = isConverted ? { from: data } : undefined
 
     const written = sourceValue(chunk)
     const record = converted ? withStoredValues(this.#log.encoding, chunk, payload, entry !== undefined) : written
     const [key, writtenKey = key] = record === written ? [this.#idOf(written)] : this.#idsOf(record, written)
     const hasOwnKey = (entry?.key ?? writtenKey) !== writtenKey
     if (hasOwnKey || (entry?.expectedVersion ?? entry?.deletes) !== undefined) throw invalidOption(OWN_KEY)
-    const isRespelled = key !== writtenKey && key.replaceAll('"', '') !== writtenKey.replaceAll('"', '')
+    const isRespelled = spellsDifferently(key, writtenKey)
     if (isRespelled) entry = { ...entry, data, headers: { ...entry?.headers, [WRITTEN_ID]: writtenKey } }
     if (payload.length > this.#fittingBytes || entry?.headers !== undefined) {
       try {
@@ -142,7 +143,7 @@ export class UniqueBy {
     }
 
     const time = this.#times?.timeOf(written)
-    const rotationValue = this.#rotateBy?.ofRecord(record)
+    const rotationValue = this.#rotateBy?.valueFor(chunk)
     return { key, writtenKey, isRespelled, payload, entry, converted, time, rotationValue }
   }
 
@@ -218,7 +219,7 @@ export class UniqueBy {
 
   /** Compares by value, with each entry of the key. It has several if the application has appended to it. */
   #compare(candidate: Candidate, latest: { index: number; version: number }): Outcome {
-    const { key, writtenKey, isRespelled, payload, converted } = candidate
+    const { key, writtenKey, payload, converted } = candidate
     const { encoding, keyIndex, writer, committedIndex } = this.#log
     const sent = Buffer.from(payload)
     const given = converted && this.#unconverted(converted.from)
@@ -228,9 +229,9 @@ export class UniqueBy {
     for (const index of indexes) {
       const stored = this.#entryAt(index)
       if (stored === undefined) return 'unloaded'
-      const spelling = stored.headers?.[WRITTEN_ID] ?? writtenKey
-      if (isRespelled && spelling !== writtenKey) return twoSpellings(key, index, spelling, writtenKey)
+      const spelling = stored.headers?.[WRITTEN_ID] ?? key
       const isLive = !isErased(stored) && !isDeletion(stored)
+      if (isLive && spellsDifferently(spelling, writtenKey)) return twoSpellings(key, index, spelling, writtenKey)
       if (isLive && (isSameRecord(encoding, stored, sent) || isSameInput(encoding, stored, sent, given)))
         return this.#repeat(index)
       if (index < latest.index) continue
@@ -294,6 +295,11 @@ function noId(id: unknown): Error {
   return refusedResult(
     `uniqueBy() must return a string of 1 to ${MAX_KEY_BYTES} bytes or a safe integer, got ${show(id)}. To skip such records, let the log's schema reject them`,
   )
+}
+
+/** A number as text is no other spelling. */
+function spellsDifferently(one: string, other: string): boolean {
+  return one !== other && one.replaceAll('"', '') !== other.replaceAll('"', '')
 }
 
 function twoSpellings(key: string, index: number, first: string, second: string): WalError {
