@@ -17,10 +17,12 @@ import { isErased } from '../core/erased.js'
 import { WalError } from '../core/errors.js'
 import { isValidKey, MAX_KEY_BYTES, NEWEST_RECORD } from '../core/keys.js'
 import { REPLACES, replacesHeader } from '../core/replaced.js'
+import { lacksDescriptor } from '../core/shortage.js'
 import type { Entry, EntryInput } from '../core/types/entries.js'
 import type { StreamInputOptions } from '../core/types/write-streams.js'
 import { invalidOption, show } from '../core/validate.js'
 import { printable } from '../util/printable.js'
+import { sleep } from '../util/timers.js'
 import { isSameInput, isSameRecord } from './atomic-appender.js'
 import { FetchedEntries } from './fetched-entries.js'
 import { checkUniqueBy, needsTime } from './input.js'
@@ -31,6 +33,8 @@ import { RecordTimes } from './record-times.js'
 import type { RotateBy } from './rotate-by.js'
 import { withStoredValues } from './stored-values.js'
 import { alwaysFittingBytes, assertBatchFits } from './unstorable.js'
+
+const DESCRIPTOR_RETRY_MS = 100
 
 type WriterLog = LogBackend<unknown, never>
 
@@ -73,6 +77,8 @@ export class UniqueBy {
   readonly #maxEntryBytes: number
   /** The record that waits for load(). The application's functions must not get it again. */
   #waiting: Candidate | undefined
+  /** The error of its lookup, if that has lacked a file descriptor. */
+  #shortage: unknown
   #hasCheckedLog = false
 
   constructor(call: string, log: WriterLog, options: StreamInputOptions, rotateBy: RotateBy | undefined) {
@@ -95,7 +101,7 @@ export class UniqueBy {
       const candidate = this.#waiting ?? this.#prepare(chunk, entry)
       if (!('payload' in candidate)) return candidate
 
-      const outcome = this.#store(candidate)
+      const outcome = this.#storeOrWait(candidate)
       this.#waiting = outcome === 'unloaded' ? { ...candidate, payload: Buffer.from(candidate.payload) } : undefined
       return outcome
     } finally {
@@ -105,7 +111,14 @@ export class UniqueBy {
 
   /** Returns undefined if no record is waiting for an entry. */
   load(): Promise<void> | undefined {
-    return this.#fetched?.load()
+    const isShort = this.#shortage !== undefined
+    this.#shortage = undefined
+    return isShort ? sleep(DESCRIPTOR_RETRY_MS) : this.#fetched?.load()
+  }
+
+  /** appendTo() cannot wait. */
+  loadNow(): never {
+    throw this.#shortage
   }
 
   // ---- The application's code
@@ -171,11 +184,22 @@ export class UniqueBy {
 
   // ---- The log
 
+  /** A lookup changes nothing, so it can be repeated. The error of a log that has failed is final. */
+  #storeOrWait(candidate: Candidate): Outcome {
+    // A log that has failed or closed cannot vouch for a repeat either.
+    this.#log.writer.assertOpen()
+    try {
+      return this.#store(candidate)
+    } catch (error) {
+      if (!lacksDescriptor(error)) throw error
+      this.#shortage = error
+      return 'unloaded'
+    }
+  }
+
   #store(candidate: Candidate): Outcome {
     const { key, writtenKey, isRespelled, payload } = candidate
     const { writer } = this.#log
-    // A log that has failed or closed cannot vouch for a repeat either.
-    writer.assertOpen()
 
     // An export usually repeats its rows in their earlier order, which spares the lookup.
     const matcher = isRespelled ? undefined : this.#stored
