@@ -1,4 +1,5 @@
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { pipeline } from 'node:stream/promises'
 import { jetstreamManager, type StreamConfig } from '@nats-io/jetstream'
 import type { NatsConnection } from '@nats-io/transport-node'
 import { firstValueFrom } from 'rxjs'
@@ -188,5 +189,24 @@ describe('a log in JetStream with the facts and the mark of release 0.2', () => 
   it('is still an event store', async () => {
     const options = { takeOver: true, retention: { maxBytes: 2 ** 20 } }
     await expect(openWriter(await startWith(golden), 'golden', options)).rejects.toThrow('is an event store')
+  })
+})
+
+describe('a log in JetStream with the ids and times of release 0.3', () => {
+  const golden = {
+    folder: fromRoot('test', 'golden', 'format-0.3-jetstream'),
+    write: (server: NatsServer) => expect(runWriter('write-ids-jetstream.mjs', server).status).toBe(0),
+  }
+  beforeAll(() => writeIfNew(golden))
+
+  it('skips a stored record, and refuses a deleted one', async () => {
+    const wal = await openWriter(await startWith(golden), 'golden', { takeOver: true })
+    const store = (year: string) =>
+      pipeline([year], wal.writable({ uniqueBy: year => year, timeOf: year => Date.UTC(Number(year)) }))
+    await expect(store('2000')).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+    await store('2020')
+    await store('2021')
+    expect(await wal.replay().toArray()).toMatchObject([{ data: '2020' }, { data: '2021' }])
+    expect(await queryView(wal)).toEqual(['2000', '2020', '2021'])
   })
 })
