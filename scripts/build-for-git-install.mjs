@@ -1,7 +1,6 @@
 // The `prepare` script, which builds dist/ for an install from a Git URL. It is the only script that Yarn 1 and
-// `npm install -g` run in their clone. npm counts it as an install script of a tarball too, and asks the user to approve it,
-// so `prepack` removes it from package.json, and `postpack` puts it back. After a failed or interrupted `npm pack`,
-// run `npm run postpack`. Tests pack with `--ignore-scripts`, which leaves package.json and dist/ alone.
+// `npm install -g` run in their clone. npm also names it when it installs a tarball, which is already built and does not
+// need it. Tests pack with `--ignore-scripts`, which leaves dist/ alone.
 import { existsSync } from 'node:fs'
 
 /** `prepack` builds for the last two. After `npm ci`, each script that needs dist/ builds it. */

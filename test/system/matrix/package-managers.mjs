@@ -28,7 +28,7 @@ const PROGRAM = `
 /** What a package manager prints if it has run or skipped the script of a dependency. */
 const ABOUT_SCRIPTS = /script|postinstall|\bbuilds\b|must be built/i
 
-function check(name, install, { start = [node], variables, isFromGit = false } = {}) {
+function check(name, install, { start = [node], variables, mayNameScripts = false } = {}) {
   const cwd = project.path(name)
   mkdirSync(cwd)
   project.write(`${name}/package.json`, '{ "private": true }')
@@ -38,7 +38,7 @@ function check(name, install, { start = [node], variables, isFromGit = false } =
   const options = { cwd, env: { ...env, ...variables } }
 
   const installed = run(options, ...install)
-  if (installed.status !== 0 || (!isFromGit && ABOUT_SCRIPTS.test(installed.output)))
+  if (installed.status !== 0 || (!mayNameScripts && ABOUT_SCRIPTS.test(installed.output)))
     return `exit code ${installed.status}\n${installed.output}`
   const started = run(options, ...start, 'main.mjs')
   return started.status === 0 && started.output.includes('WAL_LOCKED') ? undefined : started.output
@@ -46,7 +46,7 @@ function check(name, install, { start = [node], variables, isFromGit = false } =
 
 // Otherwise the programs would also find the packages of the outer project.
 project.removePackages('walrus-wal', '@koromix')
-// The project's own tarball is packed without scripts, so it still has `prepare`. A clone leaves this dist/ alone.
+// Packing builds, so it runs in a clone, which leaves this dist/ alone.
 const clone = project.path('clone')
 project.must('git', 'clone', '--quiet', root, clone)
 symlinkSync(join(root, 'node_modules'), join(clone, 'node_modules'))
@@ -54,11 +54,14 @@ const tarball = project.path(project.must('npm', 'pack', '--silent', clone).spli
 const gitUrl = `git+${pathToFileURL(root)}`
 
 await report('package managers', [
-  ['npm', () => check('npm', ['npm', 'install', '--no-audit', '--no-fund', tarball])],
+  // npm names `prepare` even for a tarball, which does not need it.
+  ['npm', () => check('npm', ['npm', 'install', '--no-audit', '--no-fund', tarball], { mayNameScripts: true })],
   [
     'npm from git',
     () =>
-      check('npm-git', ['npm', 'install', '--no-audit', '--no-fund', '--allow-git=root', gitUrl], { isFromGit: true }),
+      check('npm-git', ['npm', 'install', '--no-audit', '--no-fund', '--allow-git=root', gitUrl], {
+        mayNameScripts: true,
+      }),
   ],
   ['pnpm', () => check('pnpm', [project.bin('pnpm'), 'add', tarball, '--store-dir', project.path('store')])],
   ['Yarn 1', () => check('yarn1', [...yarn(1), 'add', `file:${tarball}`, '--cache-folder', project.path('cache')])],

@@ -20,18 +20,18 @@ describe('package.json', () => {
     expect(readFileSync(fromRoot('CHANGELOG.md'), 'utf8')).toContain(`\n## [${manifest.version}]\n`)
   })
 
-  it('is packed without a script that npm counts as an install script, and is the same afterwards', () => {
+  it('is built once by "npm pack --json", which prints only JSON and leaves it as it was', () => {
     const cwd = workingDirectory()
-    const text = `${JSON.stringify({ ...manifest, scripts: { ...manifest.scripts, build: 'node --version' } }, null, 2)}\n`
-    writeFileSync(join(cwd, 'package.json'), text)
-    cpSync(fromRoot(GIT_BUILD), join(cwd, GIT_BUILD))
-    expect(spawnSync('npm', ['pack'], { cwd }).status).toBe(0)
+    for (const file of ['package.json', GIT_BUILD]) cpSync(fromRoot(file), join(cwd, file))
+    const build = "import fs from 'node:fs'; fs.mkdirSync('dist'); fs.writeFileSync('dist/index.js', '')"
+    writeFileSync(join(cwd, 'scripts/build.mjs'), build)
 
-    const tarball = `${manifest.name}-${manifest.version}.tgz`
-    const packed = spawnSync('tar', ['-xzOf', tarball, 'package/package.json'], { cwd, encoding: 'utf8' })
-    const { scripts } = JSON.parse(packed.stdout)
-    for (const name of ['preinstall', 'install', 'postinstall', 'prepare']) expect(scripts).not.toHaveProperty(name)
-    expect(readFileSync(join(cwd, 'package.json'), 'utf8')).toBe(text)
+    const { status, stdout } = spawnSync('npm', ['pack', '--json', '--ignore-scripts=false'], { cwd, encoding: 'utf8' })
+    expect(status).toBe(0)
+    expect(Object.values(JSON.parse(stdout))).toMatchObject([
+      { files: expect.arrayContaining([expect.objectContaining({ path: 'dist/index.js' })]) },
+    ])
+    expect(readFileSync(join(cwd, 'package.json'), 'utf8')).toBe(readFileSync(fromRoot('package.json'), 'utf8'))
   })
 
   it('fails an install from Git that lacks the build tools, and names the step that works', () => {
