@@ -38,6 +38,7 @@ export function storedReplaced(correction: EntryMetadata): Entry<Buffer> {
 /** Not enumerable, so `{ ...entry, data: redacted }` has no old record. Lazy, so no other reader has to decode it. */
 export function setReplaced<E extends EntryMetadata>(entry: E, replaced: Replaced | undefined): E {
   if (replaced === undefined) return entry
+  entry.replacesIndex = Number.parseInt(replaced.header.slice(1), 10)
   return Object.defineProperties(entry, { [REPLACED]: { value: { ...replaced } }, replaces: { get: readReplaced } })
 }
 

@@ -3,7 +3,7 @@ import type { AllFields } from '../../core/entry.js'
 import type { Entry } from '../../core/types/entries.js'
 
 /** The fields that an entry has only if it was appended with them. All but the id come from its stored payload. */
-type OptionalField = 'key' | 'version' | 'firstVersion' | 'headers' | 'replaces' | 'transactionId'
+type OptionalField = 'key' | 'version' | 'firstVersion' | 'headers' | 'replacesIndex' | 'replaces' | 'transactionId'
 
 /**
  * Returns what a reader will get for an entry that is not written yet, except for its checksum, which depends on how it
