@@ -17,6 +17,14 @@ export function membersOf(type: string): string[] {
     ])
 }
 
+/** Returns the methods that a type declares itself. */
+export function methodsOf(type: string): string[] {
+  return declarations.filter(([, name]) => name === type).flatMap(([, , , body]) => all(body!, /^ {2}(\w+)[(<]/gm))
+}
+
+/** The functions and classes of all entry points. */
+export const publicValues = all(report, /^declare (?:function|class) (\w+)/gm)
+
 /** Returns the values and types that an entry point exports. The main one is 'index'. */
 export function exportsOf(entryPoint: string): string[] {
   const section = report.split(/^\/\/ /m).find(text => text.startsWith(`${entryPoint}.d.ts`))!
