@@ -1,5 +1,5 @@
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { HashedKey } from '../../src/codec/metadata/key-table.js'
+import { HashedKey } from '../../src/codec/keys/hashed-key.js'
 import { logSeed } from '../../src/codec/record/checksum.js'
 import { KeyTable } from '../../src/extensions/jetstream/key-table.js'
 

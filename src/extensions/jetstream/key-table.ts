@@ -1,5 +1,5 @@
 import { randomBytes } from 'node:crypto'
-import { HashedKey } from '../../codec/metadata/key-table.js'
+import { HashedKey } from '../../codec/keys/hashed-key.js'
 import { type IndexBounds, type KeyPageRequest, type KeyVisitor, MAX_KEY_BYTES, PAGE_KEYS } from '../../core/keys.js'
 import { readPostings, selectPostings } from '../../core/postings.js'
 

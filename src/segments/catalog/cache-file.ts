@@ -1,7 +1,6 @@
-import type { FileSystem } from '../../core/backend/file-system.js'
+import type { File, FileSystem } from '../../core/backend/file-system.js'
 import { renameFile } from '../../file-system/rename.js'
 import { createTempFile } from '../../file-system/temp-file.js'
-import { writeFully } from '../../file-system/transfer.js'
 import { bestEffort } from '../../util/promises.js'
 
 /**
@@ -11,14 +10,14 @@ import { bestEffort } from '../../util/promises.js'
 export async function writeCache(
   fs: FileSystem,
   { path, temporary }: { path: string; temporary: string },
-  bytes: Uint8Array,
+  fill: (file: File) => Promise<void>,
 ): Promise<void> {
   const existing = await fs.stat(path)
   // The rename would replace a symbolic link or FIFO that the log did not create.
   if (existing !== undefined && existing.kind !== 'file') throw new Error(`${path} exists and is not a regular file`)
   const file = await createTempFile(fs, temporary)
   try {
-    await writeFully(file, bytes, 0).finally(() => file.close())
+    await fill(file).finally(() => file.close())
     await renameFile(fs, file.path, path)
   } catch (error) {
     await bestEffort(fs.unlink(file.path)) // Otherwise deleted by the next open.

@@ -18,6 +18,7 @@ import { sizes } from '../../core/tuning.js'
 import { indexName, NEW_INDEX_NAME } from '../model/name.js'
 import type { Segment } from '../model/segment.js'
 import { runWalk, runWalkSync, type Walk } from '../reading/window.js'
+import { writeFully } from '../../file-system/transfer.js'
 import { writeCache } from './cache-file.js'
 
 /** Samples a complete offset table at intervals of about `intervalBytes`. */
@@ -59,7 +60,9 @@ export async function writeIndex(
   const { logId, id: segmentId, firstIndex, salt } = segment.header
   const { offset: endOffset, lastIndex, commitCrc } = segment.end
   const bytes = encodeIndex({ logId, segmentId, firstIndex, salt, endOffset, lastIndex, commitCrc }, content)
-  await writeCache(fs, { path: indexName(segment.path), temporary: `${directory}/${NEW_INDEX_NAME}` }, bytes)
+  await writeCache(fs, { path: indexName(segment.path), temporary: `${directory}/${NEW_INDEX_NAME}` }, file =>
+    writeFully(file, bytes, 0),
+  )
 }
 
 export type SectionReader<T> = (segment: Segment) => Walk<T | undefined>

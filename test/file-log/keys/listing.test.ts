@@ -1,5 +1,5 @@
 import { expect, test, vi } from 'vitest'
-import { StoredKeyTable } from '../../../src/codec/metadata/key-table.js'
+import { StoredKeyTable } from '../../../src/codec/keys/stored-key-table.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
 import { openLog } from '../../helpers/open-log.js'

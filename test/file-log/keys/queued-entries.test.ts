@@ -18,3 +18,20 @@ test('readers see no key of a queued entry', async () => {
   disk.set('ok')
   await Promise.all(queued)
 })
+
+test('no key of a commit that fails is visible or stored, even if a rotation is queued before it', async () => {
+  const fs = new SimulatedFileSystem()
+  const wal = await openLog(fs)
+  const queued = [wal.append('x', { key: 'odd' }), wal.rotate()]
+  const lost = [wal.append('lost', { key: 'odd' }), wal.append('lost', { key: 'absent' })]
+  const outcomes = Promise.allSettled(lost)
+  wal.once('rotate', () => fs.failNth(1, { error: 'EIO', filter: ({ path }) => path.endsWith('0002.wal') }))
+  await Promise.all(queued)
+  expect((await outcomes).map(({ status }) => status)).toEqual(['rejected', 'rejected'])
+  expect([await wal.version('odd'), await wal.version('absent'), await wal.keys().toArray()]).toEqual([1, 0, ['odd']])
+  await wal.close()
+
+  await using reopened = await openLog(fs)
+  await expectIndexMatchesScan(reopened)
+  await reopened.append('x', { key: 'absent', expectedVersion: 0 })
+})

@@ -1,5 +1,5 @@
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import { StoredKeyTable } from '../../../src/codec/metadata/key-table.js'
+import { StoredKeyTable } from '../../../src/codec/keys/stored-key-table.js'
 import type { WalFollower } from '../../../src/core/types/log.js'
 import type { Chunk, ReadOptions } from '../../../src/core/types/reading.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
