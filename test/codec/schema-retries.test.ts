@@ -21,6 +21,11 @@ const ROWS: [string, z.ZodType, object, object][] = [
   ['a renamed time', z.object({ a: z.iso.date() }).transform(renamed), { a: '2030-01-01' }, { a: '2030-01-02' }],
   ['an id in a default object', z.object({ n: z.number(), meta: z.object({ id }).prefault({}) }), { n: 1 }, { n: 2 }],
   ['a constant default', z.object({ n: z.number().default(1) }), { n: 5 }, {}],
+  ['a default that looks like a year', z.object({ n: z.string().default('4000') }), { n: '4400' }, {}],
+  ['a default that looks like a date', z.object({ n: z.string().default('DC-1001') }), { n: 'DC-1002' }, {}],
+  ['a constant date', z.object({ n: z.string().default('9999-12-31') }), { n: '2030-01-01' }, {}],
+  ['a large constant', z.object({ n: z.number().default(2e9) }), { n: 3e9 }, {}],
+  ['an expiry', z.object({ n: z.number(), until: z.number().default(() => Date.now() + 9000) }), { n: 1 }, { n: 2 }],
   ['a given time', z.object({ now, id }), { now: 2e12 }, { now: 3e12 }],
   ['the time in seconds', z.object({ seconds, n: z.number() }), { n: 1, unlisted: 1 }, { n: 2 }],
   [
@@ -31,7 +36,7 @@ const ROWS: [string, z.ZodType, object, object][] = [
   ],
 ]
 
-afterEach(() => void vi.restoreAllMocks())
+afterEach(() => void vi.restoreAllMocks().useRealTimers())
 
 type Send = (wal: Wal<unknown>, body: object) => Promise<void>
 const SENDERS: [string, Send][] = [
@@ -62,12 +67,25 @@ describe.each(SENDERS)('a reused key with %s', (_, send) => {
     },
   )
 
-  describe.each([false, true])('with an upcast: %s', hasUpcast => {
-    // An upcast that calls the schema cannot read a renamed field.
-    const rows = ROWS.filter(([name]) => !(hasUpcast && name.includes('rename')))
+  it.each<[string, () => unknown]>([
+    ['rounded seconds', () => Math.ceil(Date.now() / 1000)],
+    ['seconds as text', () => String(Math.floor(Date.now() / 1000))],
+    ['an HTTP date', () => new Date().toUTCString()],
+    ['minutes in UTC', () => new Date().toISOString().slice(0, 16)],
+    ['the local day', () => new Date().toLocaleDateString('sv')],
+  ])('is a duplicate days later if a default is the current time, as %s', async (_, time) => {
+    vi.useFakeTimers({ toFake: ['Date'], now: 2e12 + 123 })
+    const schema = z.object({ n: z.string().transform(Number), at: z.unknown().default(time) })
+    await using wal = await openMemoryWal({ encoding: json<unknown>({ schema }) })
+    await send(wal, { n: '1' })
+    vi.setSystemTime(2e12 + 200_000_456)
+    await send(wal, { n: '1' })
+    expect(wal.lastIndex).toBe(1)
+  })
 
-    it.each(rows)('is a duplicate only for the same body, with %s', async (_, schema, body, other) => {
-      const upcast = hasUpcast ? (stored: unknown) => schema.parse(stored) : undefined
+  describe.each([false, true])('with an upcast: %s', hasUpcast => {
+    it.each(ROWS)('is a duplicate only for the same body, with %s', async (_, schema, body, other) => {
+      const upcast = hasUpcast ? (stored: unknown) => stored : undefined
       await using wal = await openMemoryWal({ encoding: json<unknown>({ schema, upcast }) })
       await send(wal, body)
 
@@ -79,3 +97,17 @@ describe.each(SENDERS)('a reused key with %s', (_, send) => {
     })
   })
 })
+
+it.each(SENDERS.filter(([name]) => name !== 'a line'))(
+  'tells a constant default from an id beside a given Date, with %s',
+  async (_, send) => {
+    const schema = z.object({ id, at: z.date(), day: z.iso.datetime(), isPaid: z.boolean().default(false) })
+    const upcast = (stored: unknown) => ({ ...(stored as object), at: new Date((stored as { at: string }).at) })
+    await using wal = await openMemoryWal({ encoding: json<unknown>({ schema, upcast }) })
+    const body = { at: new Date(0), day: new Date(0).toJSON() }
+    await send(wal, { ...body, isPaid: true })
+    await send(wal, { ...body, isPaid: true })
+    await expect(send(wal, body)).rejects.toThrow(/key|other data/)
+    expect(wal.lastIndex).toBe(1)
+  },
+)

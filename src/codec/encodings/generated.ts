@@ -1,11 +1,14 @@
 /* Tells the values that a schema generates, such as an id or the time, from those that it takes or derives from a record. */
 
+import { systemClock } from '../../util/clock.js'
 import { aligned } from './aligned.js'
 import { attempt, copyOf, differences, FAILED, isContainer, isSameAt, type Path, setAt, valueAt } from './json-tree.js'
+import { rejectedPaths } from './schema-issues.js'
 
 /**
  * Whether `stored` and `sent` came from the same record. `given` is the record that became `sent`, and `rerun` returns what
- * the log would store for a record. A constant default must be equal, because the first record may have had another value.
+ * the log would store for a record. A value counts as generated only if each run gives another, or the current time. Any
+ * other default must be equal, because the first record may have had another value.
  * `clockFields` belongs to one encoding, and remembers what the wait for the clock has shown.
  */
 export function differOnlyInGenerated(
@@ -15,7 +18,7 @@ export function differOnlyInGenerated(
   rerun: (record: unknown) => unknown,
   clockFields: Map<string, boolean>,
 ): boolean {
-  const run = (record: unknown) => attempt(() => rerun(copyOf(record)))
+  const run = (record: unknown) => runWithDates(rerun, record)
   const source = aligned(given, sent)
 
   // The entry may be from an earlier schema, which did not drop or convert a field.
@@ -24,9 +27,9 @@ export function differOnlyInGenerated(
   if (paths.length === 0) return true
   if (paths.some(path => valueAt(source, path) !== undefined || valueAt(sent, path) === undefined)) return false
 
-  // `given` is JSON, which a schema rejects if it takes a Date. Without a dropped field, nothing can have been renamed.
+  const now = systemClock.now()
   const again = run(given)
-  if (again === FAILED) return differences(source, sent).every(path => valueAt(sent, path) !== undefined)
+  if (again === FAILED) return false
 
   // The schema must fill the fields without the ones that it has dropped. A salted hash of those also differs at each run.
   const refilled = run(withValues(sent, paths, undefined))
@@ -38,20 +41,31 @@ export function differOnlyInGenerated(
     if (!paths.every(path => isSameAt(path, stored, withStored))) return false
   }
 
-  // What is the same in two runs may be a time, or a default that is newer than the entry.
-  const isDefault = (path: Path) => isRefilled && isSameAt(path, sent, refilled)
-  const isTimeOrNew = (path: Path) =>
-    valueAt(stored, path) === undefined || (isTime(valueAt(stored, path)) && isTime(valueAt(sent, path)))
-  const steady = paths.filter(path => isSameAt(path, sent, again) && !(isDefault(path) && isTimeOrNew(path)))
+  // A clock that is cut to seconds or days looks constant. But a time that comes from a dropped field is no default.
+  const hasDropped = differences(source, sent).some(path => valueAt(sent, path) === undefined)
+  const isDefault = (path: Path) => (isRefilled ? isSameAt(path, sent, refilled) : !hasDropped)
+  const isCurrentTime = (path: Path) => isDefault(path) && isTimeOf(now, valueAt(sent, path))
+  const steady = paths.filter(path => isSameAt(path, sent, again) && !isCurrentTime(path))
   if (steady.length === 0) return true
 
-  // Anything else must come from the clock. Without a wait, the answer would depend on whether it ticked between the runs.
+  // A value such as an expiry changes only when the clock ticks. Without a wait, the answer would depend on chance.
   const claim = JSON.stringify([steady, steady.every(isDefault) ? [] : convertedFields(source, sent)])
   return remembered(clockFields, claim, () => {
     waitForClock()
     const later = run(given)
     return later !== FAILED && steady.every(path => !isSameAt(path, sent, later))
   })
+}
+
+/** The record is JSON, which a schema rejects where it takes a Date. Returns FAILED if it rejects Dates there too. */
+function runWithDates(rerun: (record: unknown) => unknown, record: unknown): unknown {
+  let result: unknown = FAILED
+  const rejected = rejectedPaths(() => (result = rerun(copyOf(record))))
+  if (rejected.length === 0) return result
+
+  const revive = (_: string, value: unknown) =>
+    typeof value === 'string' && new Date(value).toJSON() === value ? new Date(value) : value
+  return attempt(() => rerun(withValues(record, rejected, JSON.parse(JSON.stringify(record), revive))))
 }
 
 /** A rerun of an import must not wait for each record. */
@@ -81,16 +95,23 @@ function convertedFields(source: unknown, sent: unknown): unknown[] {
 function withValues(record: unknown, paths: readonly Path[], from: unknown): unknown {
   let copy = copyOf(record)
   for (const path of paths)
-    if (isContainer(valueAt(copy, path.slice(0, -1)))) copy = setAt(copy, path, valueAt(from, path))
+    if (path.length === 0 || isContainer(valueAt(copy, path.slice(0, -1))))
+      copy = setAt(copy, path, valueAt(from, path))
   return copy
 }
 
-/** September 2001 in seconds. */
-const MIN_TIME = 1e9
+const SECOND_MS = 1000
+const MINUTE_MS = 60_000
+const UNITS_MS = [1, SECOND_MS, MINUTE_MS, 60 * MINUTE_MS, 24 * 60 * MINUTE_MS]
 
-function isTime(value: unknown): boolean {
-  if (typeof value === 'number') return value >= MIN_TIME
-  return typeof value === 'string' && /\d{4}/.test(value) && !Number.isNaN(Date.parse(value))
+/** Whether the value is `now`, cut to a unit. It may be in seconds, in milliseconds, or a date in UTC or local time. */
+function isTimeOf(now: number, value: unknown): boolean {
+  if (typeof value !== 'number' && typeof value !== 'string') return false
+  const times = [Number(value), Number(value) * SECOND_MS, Date.parse(`${value}`), Date.parse(`${value}Z`)]
+  const localNow = now - new Date(now).getTimezoneOffset() * MINUTE_MS
+  const cuts = UNITS_MS.flatMap(unit => [now - (now % unit), localNow - (localNow % unit)])
+  // Seconds can also be rounded up.
+  return [...cuts, Math.ceil(now / SECOND_MS) * SECOND_MS].some(time => times.includes(time))
 }
 
 const CLOCK_STEP_MS = 2

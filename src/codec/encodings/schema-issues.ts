@@ -1,5 +1,6 @@
 /* A schema can report an issue for every two bytes of a record, so the sender decides how many there are. */
 import { printable } from '../../util/printable.js'
+import type { Path } from './json-tree.js'
 
 /** As in Standard Schema. Each library adds fields of its own. */
 export interface SchemaIssue {
@@ -23,6 +24,17 @@ export function summarizeIssues(issues: readonly SchemaIssue[]): SchemaIssue[] {
     const fields = Object.fromEntries(primitives.map(([name, value]) => [name, shorten(value)]))
     return { ...fields, message: shorten(issue.message), path: pathOf(issue).map(shorten) }
   })
+}
+
+/** The fields for which the schema of json() rejects a value during `run`. */
+export function rejectedPaths(run: () => unknown): Path[] {
+  try {
+    run()
+    return []
+  } catch (error) {
+    const issues: unknown = Object(error).cause
+    return Array.isArray(issues) ? Array.from(issues, issue => pathOf(issue) as Path) : []
+  }
 }
 
 /** An issue can quote most of the record, as when a strict schema lists the unknown fields. */
