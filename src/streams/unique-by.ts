@@ -1,6 +1,7 @@
 import { conversionCount } from '../codec/encodings/conversion.js'
 import { acquireScratch, decodeAsStored, encodeToScratch, releaseScratch } from '../codec/encodings/encoding.js'
 import { attempt, differences } from '../codec/encodings/json-tree.js'
+import { copyOfPayload } from '../codec/encodings/upcast-trial.js'
 import { VerbatimLine } from '../codec/encodings/verbatim.js'
 import type { RotationValue } from '../core/backend/admission.js'
 import type { LogBackend, StoredEntries } from '../core/backend/log.js'
@@ -225,7 +226,7 @@ export class UniqueBy {
     const latest = this.#entryAt(latestIndex)
     if (latest === undefined) return 'unloaded'
     // It is in a scratch buffer, which the encoding overwrites.
-    const sent = Buffer.from(candidate.payload)
+    const sent = copyOfPayload(candidate.payload)
     const given = candidate.converted && this.#unconverted(candidate.converted.from)
     const { encoding } = this.#log
     const repeats = (stored: Entry<Buffer>) =>

@@ -5,7 +5,7 @@ import { aggregates, type Encoding, json } from '../../src/index.js'
 
 it("types what is read with the schema's defaults, and what is appended without them", async () => {
   const schema = z.strictObject({ quantity: z.number().default(1) })
-  const encoding = json({ schema, upcast: stored => schema.parse(stored) })
+  const encoding = json({ schema, upcast: stored => ({ quantity: 1, ...(stored as object) }) })
   expectTypeOf(encoding).toEqualTypeOf<Encoding<z.input<typeof schema>, { quantity: number }>>()
   expectTypeOf(json({ schema })).toEqualTypeOf(encoding)
   // This upcast applies no defaults.
@@ -15,6 +15,12 @@ it("types what is read with the schema's defaults, and what is appended without 
   await using wal = await openMemoryWal({ encoding })
   const carts = aggregates(wal, { initial: () => 0, evolve: (sum, { quantity }) => sum + quantity })
   expect(await carts.update('cart', () => [{}, { quantity: 2 }])).toMatchObject({ state: 3 })
+})
+
+it('types what is read by the upcast if the schema only checks', () => {
+  const schema = z.object({ at: z.iso.datetime() })
+  const encoding = json({ schema, upcast: stored => ({ at: new Date((stored as { at: string }).at) }) })
+  expectTypeOf(encoding).toEqualTypeOf<Encoding<{ at: string }, { at: Date }>>()
 })
 
 const cause = new Error('unknown shape')

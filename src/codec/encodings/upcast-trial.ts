@@ -1,0 +1,54 @@
+/*
+ * Before json() stores a converted record, it tries whether readers get the schema's output back. An `upcast` can depend on
+ * the entry's metadata, which is assigned after encoding. Its trial then travels with the payload, to where the entry is made.
+ */
+
+import type { EntryMetadata } from '../../core/types/entries.js'
+
+/** Throws if readers would not get the record back from this entry. */
+type Trial = (entry: EntryMetadata) => void
+
+const TRIAL: unique symbol = Symbol.for('walrus-wal.upcastTrial')
+type Carrier = { [TRIAL]?: Trial | undefined }
+
+/** Holds the trial of the record that is being encoded. Global, because a custom encoding may wrap another copy's json(). */
+const scope = globalThis as Carrier
+
+/** Runs the trial now. If it asks for any metadata, its result is void, and takeTrial() must pass it on. */
+export function tryOrDefer(trial: Trial): void {
+  let needsEntry = false
+  function ask(): never {
+    needsEntry = true
+    throw new Error('The entry has no metadata yet')
+  }
+  try {
+    trial(new Proxy({} as EntryMetadata, { get: ask, has: ask, ownKeys: ask, getOwnPropertyDescriptor: ask }))
+  } catch (error) {
+    if (!needsEntry) throw error
+  }
+  if (needsEntry) scope[TRIAL] = trial
+}
+
+/** Call it before an encoder runs. An application that calls `encode()` itself leaves a trial behind. */
+export function forgetTrial(): void {
+  if (scope[TRIAL] !== undefined) scope[TRIAL] = undefined
+}
+
+/** Call it with the result of an encoder. Returns a copy that carries the deferred trial, if there is one. */
+export function takeTrial<Payload extends Uint8Array>(payload: Payload): Payload | Buffer {
+  const trial = scope[TRIAL]
+  if (trial === undefined) return payload
+  forgetTrial()
+  return Object.assign(Buffer.from(payload), { [TRIAL]: trial })
+}
+
+/** Whoever makes an entry of the payload must run its trial first. */
+export function trialOf(payload: Uint8Array): Trial | undefined {
+  return (payload as Carrier)[TRIAL]
+}
+
+/** Use it for a payload that will be appended, because any other copy loses the trial. */
+export function copyOfPayload(payload: Uint8Array): Buffer {
+  const trial = trialOf(payload)
+  return trial === undefined ? Buffer.from(payload) : Object.assign(Buffer.from(payload), { [TRIAL]: trial })
+}

@@ -1,0 +1,43 @@
+/* Only the owner assigns indexes and versions, and only the client has the trial of an `upcast`. So the client predicts them. */
+
+import { trialOf } from '../../codec/encodings/upcast-trial.js'
+import type { ConditionalEntryOptions, EntryMetadata } from '../../core/types/entries.js'
+import { systemClock } from '../../util/clock.js'
+
+/**
+ * Throws if readers would not get a record of the batch back. `firstIndex` is the lowest index that it can get.
+ * `condition` is that of the whole batch.
+ */
+export function tryUpcasts(
+  payloads: readonly Uint8Array[],
+  firstIndex: number,
+  entries: readonly ConditionalEntryOptions[] = [],
+  condition: ConditionalEntryOptions = {},
+): void {
+  if (!payloads.some(trialOf)) return
+
+  const versions = new Map([[condition.key, condition.expectedVersion]])
+  for (const [i, payload] of payloads.entries()) {
+    const options = entries[i] ?? {}
+    const known = options.expectedVersion ?? versions.get(options.key)
+    if (known !== undefined) versions.set(options.key, known + 1)
+
+    const tryVersion = (version: number) => trialOf(payload)?.(metadataOf(options, firstIndex + i, version))
+    try {
+      tryVersion((known ?? 0) + 1)
+    } catch (error) {
+      if (known !== undefined) throw error
+      // The key may have entries already.
+      tryVersion(2)
+    }
+  }
+}
+
+function metadataOf(options: ConditionalEntryOptions, index: number, version: number): EntryMetadata {
+  const { term = 0, timestamp = systemClock.now(), headers = {}, key, deletes } = options
+  const entry: EntryMetadata = { index, term, timestamp: timestamp as number, checksum: 0 }
+  if (Object.keys(headers).length > 0) entry.headers = { ...headers }
+  if (key !== undefined) Object.assign(entry, { key, version })
+  if (deletes !== undefined) entry.firstVersion = deletes === 'key' ? version + 1 : version
+  return entry
+}

@@ -1,0 +1,19 @@
+import { expect, it } from 'vitest'
+import { z } from 'zod'
+import { type EntryMetadata, json } from '../../../src/index.js'
+import { upcastTrialSuite, WRITES } from '../../codec/upcast-trial-suite.js'
+import { sharedFixture } from '../../helpers/shared/fixture.js'
+
+upcastTrialSuite(WRITES, async encoding => (await sharedFixture().share({ encoding })) as never)
+
+it('accepts an upcast that treats old indexes and the first version of a key differently', async () => {
+  const { share } = sharedFixture()
+  await (await share()).append({ cents: '1' }, { key: 'a' })
+
+  const schema = z.object({ cents: z.string().transform(Number) })
+  const upcast = (stored: unknown, { index, version }: EntryMetadata) =>
+    index === 1 || version === 1 ? schema.parse(stored) : stored
+  const wal = await share({ encoding: json<unknown>({ schema, upcast }) })
+  await wal.append({ cents: '2' }, { key: 'a' })
+  expect((await wal.replay().toArray()).map(({ data }) => data)).toEqual([{ cents: 1 }, { cents: 2 }])
+})
