@@ -41,7 +41,7 @@ const DESCRIPTOR_RETRY_MS = 100
 type WriterLog = LogBackend<unknown, never>
 
 /** The index of a new entry, or why there is none. After 'unloaded', await load() and repeat the call. */
-type Outcome = number | 'repeat' | 'unloaded' | WalError
+export type Outcome = number | 'repeat' | 'unloaded' | WalError
 
 /** What the encoding and the application's functions have returned for a valid record. */
 interface Candidate extends RecordId {
@@ -77,8 +77,7 @@ export class UniqueBy {
   readonly #maxEntryBytes: number
   /** The record that waits for load(). The application's functions must not get it again. */
   #waiting: Candidate | undefined
-  /** The error of its lookup, if that has lacked a file descriptor. */
-  #shortage: unknown
+  #lacksDescriptor = false
   #hasCheckedLog = false
 
   constructor(call: string, log: WriterLog, options: StreamInputOptions, rotateBy: RotateBy | undefined) {
@@ -102,23 +101,35 @@ export class UniqueBy {
       if (!('payload' in candidate)) return candidate
 
       const outcome = this.#storeOrWait(candidate)
-      this.#waiting = outcome === 'unloaded' ? { ...candidate, payload: Buffer.from(candidate.payload) } : undefined
+      this.#waiting = outcome === 'unloaded' ? withOwnPayload(candidate) : undefined
       return outcome
     } finally {
       releaseScratch()
     }
   }
 
-  /** Returns undefined if no record is waiting for an entry. */
-  load(): Promise<void> | undefined {
-    const isShort = this.#shortage !== undefined
-    this.#shortage = undefined
-    return isShort ? sleep(DESCRIPTOR_RETRY_MS) : this.#fetched?.load()
+  /**
+   * For a source that cannot wait. Takes the record that append() has left waiting, or else this one, and returns a
+   * function that tries to store it. The record is encoded now, because its source may reuse it.
+   */
+  defer(chunk: unknown, entry: EntryInput<unknown> | undefined): () => Outcome {
+    acquireScratch()
+    try {
+      const prepared = this.#waiting ?? this.#prepare(chunk, entry)
+      this.#waiting = undefined
+      if (!('payload' in prepared)) return () => prepared
+      const candidate = withOwnPayload(prepared)
+      return () => this.#storeOrWait(candidate)
+    } finally {
+      releaseScratch()
+    }
   }
 
-  /** appendTo() cannot wait. */
-  loadNow(): never {
-    throw this.#shortage
+  /** Returns undefined if no record is waiting for an entry or a file descriptor. */
+  load(): Promise<void> | undefined {
+    if (!this.#lacksDescriptor) return this.#fetched?.load()
+    this.#lacksDescriptor = false
+    return sleep(DESCRIPTOR_RETRY_MS)
   }
 
   // ---- The application's code
@@ -170,7 +181,7 @@ export class UniqueBy {
       return this.#store(candidate)
     } catch (error) {
       if (!lacksDescriptor(error)) throw error
-      this.#shortage = error
+      this.#lacksDescriptor = true
       return 'unloaded'
     }
   }
@@ -276,6 +287,11 @@ export class UniqueBy {
   #entryAt(index: number): Entry<Buffer> | undefined {
     return this.#stored?.get(index) ?? this.#fetched?.get(index)
   }
+}
+
+/** The next record overwrites the scratch buffer. */
+function withOwnPayload(candidate: Candidate): Candidate {
+  return { ...candidate, payload: Buffer.from(candidate.payload) }
 }
 
 /** An entry from another log has the stored spelling, and one from the application can have the written one. */

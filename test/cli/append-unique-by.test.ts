@@ -33,3 +33,21 @@ it('needs --time-of once the log has deleted entries, and stops at a line that i
   const outcome = await walrus(`${APPEND} --time-of at`, file(2, 3, 1))
   expect(outcome).toMatchObject({ status: 1, err: expect.stringMatching(/1 entry stored.*line 3.*may be a repeat/s) })
 })
+
+it('joins several fields into the id, and stores corrections with --newest-by', async () => {
+  const sale = (shop: string, revision?: number) => `${JSON.stringify({ shop, number: 7, revision })}\n`
+  const command = 'append log --encoding json --unique-by shop,number --newest-by revision'
+  const outcome = await walrus(command, sale('n') + sale('s', 1) + sale('n', 2) + sale('n', 1))
+  expect(outcome).toMatchObject({ status: 0, err: expect.stringMatching(/3 entries stored.*1 skipped/s) })
+  const { out } = await walrus('cat log --from 3 --format ndjson')
+  expect(JSON.parse(out)).toMatchObject({ key: '["n",7]', version: 2, replacesIndex: 1 })
+})
+
+it('takes a field whose name has a comma', async () => {
+  expect(await walrus('append log --encoding json --unique-by a,b', '{"a,b":1}\n')).toMatchObject({ status: 0 })
+})
+
+it('refuses --newest-by without --unique-by', async () => {
+  const outcome = await walrus('append log --encoding json --newest-by revision', file(1))
+  expect(outcome).toMatchObject({ status: 1, err: expect.stringContaining('--newest-by needs --unique-by') })
+})

@@ -1,6 +1,6 @@
 import { checkName } from '../../consumers/arguments.js'
 import type { ReadableWal } from '../../core/types/log.js'
-import { checkArgument, checkOptions, objectWith } from '../../core/validate.js'
+import { checkArgument, checkOptions, objectWith, rules } from '../../core/validate.js'
 import { keepView } from './keep-view.js'
 import { type ProjectOptions, projectRules } from './project-options.js'
 import type { View } from './view.js'
@@ -22,6 +22,8 @@ import type { View } from './view.js'
  * - Calls of `apply` never overlap, so one that exceeds `handlerTimeoutMs` must still settle. It gets only durable
  *   entries, and whole batches.
  * - `filter` also applies to deletions. The first one that it hides is logged as an error.
+ * - A correction ends the run with `WAL_UNSUPPORTED` without `handlesCorrections`, or if `filter` accepts only one of it
+ *   and the entry that it replaces.
  * - A read of the log that fails with `WAL_IO` is retried. So is a failed write of the checkpoint, and `health()` fails
  *   until one succeeds.
  *
@@ -44,10 +46,11 @@ import type { View } from './view.js'
 export async function project<T>(wal: ReadableWal<T>, name: string, options: ProjectOptions<T>): Promise<void> {
   checkArgument('project()', 'wal', wal, { ...objectWith('consumer'), must: 'be a log' })
   checkName('project()', name)
-  checkOptions('project()', options, projectRules())
-  const { readPosition, apply, ...others } = options
+  checkOptions('project()', options, { ...projectRules(), handlesCorrections: rules.boolean })
+  const { readPosition, apply, handlesCorrections = false, ...others } = options
   const view: View<T> = {
     call: 'project()',
+    hasUndo: handlesCorrections,
     readPosition: context => readPosition.call(options, context),
     apply(chunk, context) {
       const { firstIndex, lastIndex, position, previousPosition } = chunk

@@ -5,7 +5,7 @@ import { refusedResult, refusePromise } from '../../core/callbacks.js'
 import { isDeletion } from '../../core/deletions.js'
 import { WalError } from '../../core/errors.js'
 import { internalsOf } from '../../core/internals.js'
-import { missingUndo } from '../../core/replaced.js'
+import { assertCanUndo } from '../../core/replaced.js'
 import type { Entry } from '../../core/types/entries.js'
 import type { WalBase } from '../../core/types/log.js'
 import { onAbort } from '../../util/abort.js'
@@ -146,7 +146,7 @@ export class Fold<T, State> {
       if (this.#isAborted) this.#signal.throwIfAborted()
       this.#isInBatch = true
       this.evolvingIndex = entry.index
-      this.#state = applyEntry(this.#options, this.#state, entry)
+      this.#state = applyEntry(this.#options, this.#state, entry, this.#log)
       if (entry.firstVersion !== undefined) this.#erasureIndex = entry.index
       if (isDeletion(entry)) this.#deletionIndex = entry.index
       this.evolvingIndex = undefined
@@ -172,14 +172,16 @@ export class Fold<T, State> {
 
 /** Returns the state after an entry. */
 export function applyEntry<T, State>(
-  { evolve, undo, onDelete }: ScanLogOptions<T, State>,
+  { evolve, undo, onDelete, from }: ScanLogOptions<T, State>,
   state: State,
   entry: Entry<T>,
+  log: { readonly firstIndex: number },
 ): State {
-  const { index, key, firstVersion, replaces } = entry
-  if (replaces !== undefined) {
-    if (undo === undefined) throw missingUndo('scanLog()', index, 'undo: state => state')
-    state = checkedState('undo', state, undo(state, replaces.data, replaces), index)
+  const { index, key, firstVersion } = entry
+  if (entry.replacesIndex !== undefined) {
+    assertCanUndo({ call: 'scanLog()', hasUndo: undo !== undefined, from, firstIndex: log.firstIndex }, entry)
+    const old = entry.replaces!
+    state = checkedState('undo', state, undo!(state, old.data, old), index)
   }
   const mustDelete = firstVersion !== undefined && onDelete !== undefined
   const kept = mustDelete ? checkedState('onDelete', state, onDelete(state, key!, entry), index) : state

@@ -148,7 +148,7 @@ export class Twin<T, State> {
 
   #apply(entry: Entry<T>): void {
     const copy = this.#copy!
-    if (entry.index > copy.index && !isErased(entry)) copy.state = applyEntry(this.#view, copy.state, entry)
+    if (entry.index > copy.index && !isErased(entry)) copy.state = applyEntry(this.#view, copy.state, entry, this.#log)
     copy.index = Math.max(copy.index, entry.index)
   }
 }

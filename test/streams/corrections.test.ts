@@ -1,0 +1,196 @@
+// What the contract suite of corrections leaves out: files, copies, spellings of ids, and a lack of descriptors.
+import { createHash } from 'node:crypto'
+import { pipeline } from 'node:stream/promises'
+import { lastValueFrom, Subject, toArray } from 'rxjs'
+import { describe, expect, it } from 'vitest'
+import { z } from 'zod'
+import { backupWal, copyWal } from '../../src/extensions/admin/index.js'
+import { openMemoryWal, SimulatedFileSystem } from '../../src/extensions/testing/index.js'
+import { type Encoding, json, structured } from '../../src/index.js'
+import { appendTo } from '../../src/rxjs.js'
+import { CORRECTED, correcting, importRows, type Row, row, totalOf } from '../helpers/corrections.js'
+import { simulatedFixtures } from '../helpers/log-fixture.js'
+import { closeAfterEach, openLog } from '../helpers/open-log.js'
+import { turns, walError } from '../helpers/waiting.js'
+
+const track = closeAfterEach()
+
+/** Stands for a cipher. Its decoder works in place, as one may. */
+const scrambled: Encoding<Row> = {
+  name: 'scrambled',
+  encode: value => Buffer.from(JSON.stringify(value)).reverse(),
+  decode: bytes => JSON.parse(bytes.reverse().toString()),
+}
+
+describe.each(['binary', 'ndjson'] as const)('corrections in the format %s', format => {
+  /** Returns the text of all files, and of the base64 in the headers of corrections. */
+  async function storedText({ names, read }: ReturnType<ReturnType<typeof simulatedFixtures>>) {
+    const text = (await names())
+      .filter(name => name.endsWith('.wal'))
+      .map(name => read(name).toString('latin1'))
+      .join()
+    return [text, ...(text.match(/[\w+/]{20,}/g) ?? []).map(word => Buffer.from(word, 'base64').toString())].join()
+  }
+
+  it('are erased with the records that they contain', async () => {
+    const fixture = simulatedFixtures({ format })()
+    const wal = await fixture.openAs(json<Row>())
+    await importRows(wal, [...CORRECTED, row('b', 2, 8)])
+    expect((await storedText(fixture)).match(/"cents":200/g)).toHaveLength(2)
+    await wal.deleteKey('a', row('a', 0, 0))
+    await wal.compact()
+    expect(await storedText(fixture)).not.toMatch(/"cents":[123]00/)
+    expect(totalOf(await wal.replay().toArray())).toBe(8)
+  })
+
+  it('keep the old record in the encoding of the log', async () => {
+    const fixture = simulatedFixtures({ format })()
+    const wal = await fixture.openAs(scrambled)
+    await importRows(wal, CORRECTED)
+    expect(await storedText(fixture)).not.toContain('cents')
+    expect(totalOf(await wal.replay().toArray())).toBe(307)
+  })
+
+  it('survive a backup, and a copy into another encoding', async () => {
+    const fileSystem = new SimulatedFileSystem()
+    const wal = track(await openLog('/log', { fileSystem, format, encoding: json<Row>() }))
+    await importRows(wal, CORRECTED)
+    await backupWal('/log', '/backup', { fileSystem })
+    const backup = track(await openLog('/backup', { fileSystem, format, encoding: json<Row>() }))
+    const copy = track(await openMemoryWal({ encoding: structured<Row>() }))
+    await copyWal(backup, copy)
+    expect(await importRows(copy, [...CORRECTED, row('a', 4, 400)])).toMatchObject({ committedEntries: 1 })
+    expect(totalOf(await copy.replay().toArray())).toBe(407)
+  })
+})
+
+it('applies rotateBy to a correction', async () => {
+  const wal = await simulatedFixtures()().openAs(json<Row>())
+  await importRows(wal, CORRECTED, { rotateBy: ({ revision }: Row) => revision })
+  expect(wal.segments().map(({ lastIndex }) => lastIndex)).toEqual([2, 3, 4])
+})
+
+it('refuses newestBy at the call on a log with retention, without advising timeOf', async () => {
+  const wal = track(await openMemoryWal({ encoding: json<Row>(), retention: { maxAgeMs: 1e9 } }))
+  expect(() => wal.writable(correcting)).toThrow(/'newestBy' needs a log that keeps its entries/)
+  expect(() => wal.writable({ ...correcting, timeOf: () => 1 })).toThrow(/without retention/)
+})
+
+describe('the id of a record that a schema converts', () => {
+  const open = async (schema: z.ZodType<any, any>) => track(await openMemoryWal({ encoding: json({ schema }) }))
+  const byId = { uniqueBy: (record: any) => record.id }
+  const lowercased = z.object({ id: z.string().toLowerCase() })
+
+  it('is the same for a number and its text', async () => {
+    const wal = await open(z.object({ shop: z.string(), number: z.coerce.number() }))
+    const stream = wal.writable({ uniqueBy: ({ shop, number }: any) => JSON.stringify([shop, number]) })
+    await pipeline(
+      [
+        { shop: 'n', number: '7' },
+        { shop: 'n', number: 7 },
+      ],
+      stream,
+    )
+    expect(await wal.replay().toArray()).toEqual([expect.objectContaining({ key: '["n",7]' })])
+    expect((await wal.get(1)).headers).toBeUndefined()
+  })
+
+  it.each([
+    ['C-1', 'c-1'],
+    ['c-1', 'C-1'],
+    ['Ab', 'aB'],
+  ])('is known as %s, and then refused as %s', async (first, second) => {
+    const wal = await open(lowercased)
+    await pipeline([{ id: first }, { id: first }], wal.writable(byId))
+    await walError(pipeline([{ id: second }], wal.writable(byId)), 'WAL_MISMATCH')
+    expect((await wal.replay().toArray()).map(({ key }) => key)).toEqual([first.toLowerCase()])
+  })
+
+  it('is in no entry and no error as it was written, if the schema hashes it', async () => {
+    const hash = (id: string) => (id.includes('@') ? createHash('sha256').update(id.trim()).digest('hex') : id)
+    const wal = await open(z.object({ id: z.string().transform(hash) }))
+    const importing = pipeline([{ id: 'ann@example.org' }, { id: ' ann@example.org' }], wal.writable(byId))
+    const { message } = await walError(importing, 'WAL_MISMATCH')
+    expect(JSON.stringify([message, await wal.get(1)])).not.toContain('ann@')
+  })
+
+  it('keeps its spelling through a repeated pipeline into another log', async () => {
+    const [source, target] = [await open(lowercased), await open(lowercased)]
+    await pipeline([{ id: 'C-1' }], source.writable(byId))
+    for (const _ of [1, 2])
+      await pipeline(source.replay(), target.writable({ input: 'entry', uniqueBy: ({ data }) => data.id }))
+    await pipeline([{ id: 'C-1' }], target.writable(byId))
+    expect(target.lastIndex).toBe(1)
+  })
+
+  it('is corrected under the key that it has as it was written', async () => {
+    const wal = await open(lowercased.extend({ revision: z.number(), cents: z.number() }))
+    await wal.append(row('A', 1, 100), { key: 'A' })
+    await importRows(wal, [row('A', 2, 200), row('A', 3, 300), row('A', 2, 200)])
+    expect((await wal.replay().toArray()).map(({ key }) => key)).toEqual(['A', 'A', 'A'])
+  })
+})
+
+describe('a lookup without a file descriptor', () => {
+  async function setUp() {
+    const { fs, openAs } = simulatedFixtures()()
+    const earlier = await openAs(json<Row>())
+    await importRows(earlier, [row('a', 1, 100)])
+    await earlier.rotate()
+    await earlier.close()
+    const wal = await openAs(json<Row>())
+    fs.failNth(1, { error: 'EMFILE', sticky: true, filter: ({ kind }) => kind === 'open' })
+    return { wal, fs }
+  }
+
+  it('makes a stream wait', async () => {
+    const { wal, fs } = await setUp()
+    const importing = importRows(wal, CORRECTED)
+    await turns()
+    expect(wal.lastIndex).toBe(1)
+    fs.clearFaults()
+    expect(await importing).toMatchObject({ committedEntries: 3, skippedChunks: 1 })
+  })
+
+  it('fails a waiting stream when the log is closed', async () => {
+    const { wal } = await setUp()
+    const failed = walError(importRows(wal, CORRECTED), 'WAL_CLOSED')
+    await turns()
+    await wal.close()
+    await failed
+  })
+
+  it('lets appendTo() store and emit the values in order, as they were when they came', async () => {
+    const { wal, fs } = await setUp()
+    const source = new Subject<Row>()
+    const emitted = lastValueFrom(source.pipe(appendTo(wal, correcting), toArray()))
+    const reused = row('', 0, 0)
+    for (const value of CORRECTED) source.next(Object.assign(reused, value))
+    source.complete()
+    await turns()
+    expect(wal.lastIndex).toBe(1)
+    fs.clearFaults()
+    expect((await emitted).map(({ data }) => data)).toEqual(CORRECTED.slice(1))
+  })
+
+  it('lets appendTo() store the values after an unsubscription', async () => {
+    const { wal, fs } = await setUp()
+    const source = new Subject<Row>()
+    const subscription = source.pipe(appendTo(wal, correcting)).subscribe()
+    for (const value of CORRECTED) source.next(value)
+    subscription.unsubscribe()
+    fs.clearFaults()
+    await expect.poll(() => wal.committedIndex).toBe(4)
+  })
+
+  it('lets appendTo() emit the entries before a refused value, and store none after it', async () => {
+    const { wal, fs } = await setUp()
+    const source = new Subject<Row>()
+    const keys: unknown[] = []
+    const emitting = source.pipe(appendTo(wal, correcting)).forEach(({ key }) => void keys.push(key))
+    for (const value of [row('a', 2, 200), row('b', 1, 7), row('b', 1, 8), row('c', 1, 9)]) source.next(value)
+    fs.clearFaults()
+    expect(await walError(emitting, 'WAL_MISMATCH')).toMatchObject({ chunk: 3 })
+    expect([keys, wal.lastIndex]).toEqual([['a', 'b'], 3])
+  })
+})
