@@ -1,3 +1,4 @@
+import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
 import { openMemoryWal } from '../../src/extensions/testing/index.js'
@@ -118,7 +119,9 @@ export function correctionsSuite(createFixture: FixtureFactory): void {
   describe('the entry that a correction replaces', () => {
     test('reaches every kind of reader', async () => {
       const wal = await open()
-      const tailed = wal.tail({ from: 1 }).take(4).toArray()
+      const tailed = Readable.from(wal.tail({ from: 1 }))
+        .take(4)
+        .toArray()
       const emitted: Entry<Row>[] = []
       await pipeline(CORRECTED, wal.transform(correcting), async entries => {
         for await (const entry of entries) emitted.push(entry)
@@ -134,8 +137,8 @@ export function correctionsSuite(createFixture: FixtureFactory): void {
     })
 
     test('passes the upcast with its own headers', async () => {
-      const upcast = (data: any, { headers }: { headers?: Record<string, string> }): Row =>
-        headers?.['unit'] === 'euro' ? { ...data, cents: data.cents * 100 } : data
+      const upcast = (data: unknown, { headers }: { headers?: Record<string, string> }): Row =>
+        headers?.['unit'] === 'euro' ? { ...(data as Row), cents: (data as Row).cents * 100 } : (data as Row)
       const wal = await createFixture().openAs(json({ upcast }))
       const entries = [{ data: row('a', 1, 3), headers: { unit: 'euro' } }, { data: row('a', 2, 5) }]
       await pipeline(entries, wal.writable({ ...correcting, input: 'entry', uniqueBy: ({ data }) => data.id }))
@@ -154,9 +157,9 @@ export function correctionsSuite(createFixture: FixtureFactory): void {
     })
   })
 
-  describe.each<[string, (wal: Wal<Row>) => any[]]>([
-    ['as it is', wal => [wal.replay()]],
-    ['after a spread', wal => [wal.replay().map(entry => ({ ...entry }))]],
+  describe.each<[string, (wal: Wal<Row>) => Readable[]]>([
+    ['as it is', wal => [Readable.from(wal.replay())]],
+    ['after a spread', wal => [Readable.from(wal.replay()).map(entry => ({ ...entry }))]],
     ['as NDJSON', wal => [wal.readable({ as: 'ndjson', live: false }), lines({ as: 'json' })]],
   ])('a correction that is piped into another log %s', (_, stagesOf) => {
     async function pipeInto(target: Wal<Row>, source: Wal<Row>, options: object) {

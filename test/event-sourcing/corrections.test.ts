@@ -1,5 +1,5 @@
 // A view subtracts the record that a correction replaces, or stops.
-import { firstValueFrom } from 'rxjs'
+import { firstValueFrom, type Observable } from 'rxjs'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { type Entry, json, type ProjectOptions, project, readModel, type Wal } from '../../src/index.js'
@@ -20,9 +20,15 @@ async function openWith(rows: Row[]): Promise<Wal<Row>> {
 
 /** Each returns a function that continues one view with the given options, and resolves to its total. */
 const views = {
-  'scanLog()': (wal: Wal<Row>) => (options: Options) => {
-    const undo = options.subtracts ? summing.undo : undefined
-    return firstValueFrom(scanLog(wal, 'total', { ...summing, undo, from: options.from, revision: 1 }))
+  'scanLog()': (wal: Wal<Row>) => {
+    // A log object has one view of each name, so only the one that subtracts is continued.
+    let subtracting: Observable<number> | undefined
+    return ({ subtracts, from }: Options) => {
+      if (!subtracts)
+        return firstValueFrom(scanLog(wal, `plain-${wal.lastIndex}`, { ...summing, undo: undefined, from }))
+      subtracting ??= scanLog(wal, 'total', { ...summing, from, revision: 1 })
+      return firstValueFrom(subtracting)
+    }
   },
   'catchUp()': (wal: Wal<Row>) => inSqlite(wal, model => model.catchUp()),
   'run()': (wal: Wal<Row>) => inSqlite(wal, model => untilProcessed(wal, signal => model.run({ signal }))),

@@ -16,7 +16,6 @@ it.runIf(CAN_SHARE)('a member of a shared log reads the corrections of its owner
   const owned = await owning.promise
   await importRows(owned, CORRECTED)
 
-  await member.catchUp()
   const entries = await member.replay().toArray()
   expect(totalOf(entries)).toBe(307)
   expect(await firstValueFrom(scanLog(owned, 'total', summing))).toBe(307)
