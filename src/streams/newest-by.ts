@@ -1,4 +1,5 @@
 import { decodeData } from '../codec/encodings/encoding.js'
+import { trialOf } from '../codec/encodings/upcast-trial.js'
 import type { RotationValue } from '../core/backend/admission.js'
 import type { LogBackend } from '../core/backend/log.js'
 import { refusedResult, refusePromise } from '../core/callbacks.js'
@@ -37,7 +38,10 @@ export class NewestBy {
     const timestamp = toEpochMs(entry?.timestamp ?? writer.conditions.now())
     const next = { index: lastIndex + 1, term, timestamp, checksum: 0, key, version: version! + 1 }
     const known = this.#revisionOf(latest.data, latest)
-    const offered = this.#revisionOf(payload, { ...next, ...(entry?.headers && { headers: entry.headers }) })
+    const metadata = { ...next, ...(entry?.headers && { headers: entry.headers }) }
+    // Unlike the read that follows, the trial says how to mend an upcast.
+    trialOf(payload)?.(metadata)
+    const offered = this.#revisionOf(payload, metadata)
     if (offered < known) return 'older'
     if (offered <= known) return 'equal' // `===` cannot compare a number with a bigint.
 

@@ -291,7 +291,7 @@ export class UniqueBy {
 
 /** The next record overwrites the scratch buffer. */
 function withOwnPayload(candidate: Candidate): Candidate {
-  return { ...candidate, payload: Buffer.from(candidate.payload) }
+  return { ...candidate, payload: copyOfPayload(candidate.payload) }
 }
 
 /** An entry from another log has the stored spelling, and one from the application can have the written one. */

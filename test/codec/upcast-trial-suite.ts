@@ -32,7 +32,11 @@ export const WRITES_OF_ONE_WRITER: Write[] = [
   ['uniqueBy', wal => pipeline([data], wal.writable(byId))],
   [
     'a correction',
-    wal => pipeline([{ cents: '100' }, data], wal.writable({ ...byId, newestBy: row => (row as typeof data).cents })),
+    async wal => {
+      const options = { ...byId, newestBy: (row: unknown) => (row as typeof data).cents }
+      // In two streams, so that JetStream has to fetch the first row.
+      for (const row of [{ cents: '100' }, data]) await pipeline([row], wal.writable(options))
+    },
   ],
   [
     'a transaction',
@@ -75,7 +79,7 @@ export function upcastTrialSuite(writes: Write[], open: (encoding: Encoding<unkn
     const upcast = (stored: unknown, { index, key }: EntryMetadata) =>
       index === last.index && key === last.key ? schema.parse(stored) : stored
     const wal = await open(json<unknown>({ schema, upcast }))
-    await expect(write(wal)).rejects.toMatchObject({ code: expect.stringMatching(/^WAL_INVALID_/) })
+    await expect(write(wal)).rejects.toMatchObject({ code: 'WAL_INVALID_OPTION' })
     expect((await wal.replay().toArray()).length).toBeLessThan(last.index)
   })
 }
