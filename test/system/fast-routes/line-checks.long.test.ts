@@ -46,7 +46,7 @@ test.each([
     const input = Buffer.concat(sent.flatMap(line => [line, Buffer.from(ending)]))
     const reused = Buffer.alloc(chunkBytes)
     for (let at = 0; at < input.length; at += chunkBytes) {
-      const { lines } = splitter.write([{ chunk: reused.subarray(0, input.copy(reused, 0, at)) }])
+      const { lines } = splitter.write(reused.subarray(0, input.copy(reused, 0, at)))
       reused.fill(0)
       for (const { chunk, line } of lines) outcomes[line - 1] = chunk instanceof VerbatimLine ? `${chunk.bytes}` : chunk
     }
@@ -103,7 +103,7 @@ test.each([40, 65_536, 65_537, 1_114_111, 1_114_112])('numbers are told from has
       onInvalid() {},
     })
     const passes = (end: string) =>
-      splitter.write([{ chunk: `["${'x'.repeat(length - 5 - end.length)}",${end}]\n` }]).lines.length > 0
+      splitter.write(`["${'x'.repeat(length - 5 - end.length)}",${end}]\n`).lines.length > 0
     expect([...accepted, ...refused].filter(passes)).toEqual(accepted)
   }
 })

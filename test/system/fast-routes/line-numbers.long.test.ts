@@ -73,7 +73,7 @@ function outcomesOf(input: string, options: object): string[] {
     outcomes[line! - 1] = `${code}: ${message}`
   }
   const splitter = new VerbatimSplitter({ ...options, as: 'json', onInvalid })
-  for (const { chunk, line } of splitter.write([{ chunk: Buffer.from(input) }]).lines)
+  for (const { chunk, line } of splitter.write(Buffer.from(input)).lines)
     outcomes[line - 1] = (chunk as VerbatimLine).bytes.toString()
   return outcomes
 }
