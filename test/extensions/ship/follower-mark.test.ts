@@ -64,6 +64,20 @@ describe('the shipper of a follower, beside deleteConsumed', () => {
     expect(wal.firstIndex).toBe(2)
   })
 
+  it.each([
+    ['leaves its hold to the writer if that ships to the same archive', true],
+    ['keeps its hold if the writer ships to another archive', false],
+  ])('%s', async (_, isSameArchive) => {
+    const { wal, follower, store, logger } = await outbox()
+    await (await shipWal(follower, store, { logger })).close()
+    const archive = isSameArchive ? store : directoryStore(tempDirectory('other'))
+    const shipper = await shipWal(wal, archive, { logger, retentionGraceMs: 0 })
+    await wal.waitForProcessed('api', await wal.append('a'))
+    await shipper.flush()
+    await wal.truncateBefore(2, { keepHeld: true })
+    expect(wal.firstIndex).toBe(isSameArchive ? 2 : 1)
+  })
+
   it('does not pause a full log', async () => {
     const { wal, deliver, endOutage } = await duringOutage()
     for (let n = 0; n < 30; n++) await deliver('x'.repeat(16_000))

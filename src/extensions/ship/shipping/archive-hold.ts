@@ -77,7 +77,7 @@ export class ArchiveHold {
   /** Must be called only after the archive is claimed. */
   storeCheckpoint(): Promise<void> | undefined {
     this.#attachCheckpoint()
-    return this.#checkpoint?.flush()
+    return this.#checkpoint?.takeOver()
   }
 
   /**
