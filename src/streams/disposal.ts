@@ -1,7 +1,8 @@
 import type { Writable } from 'node:stream'
 import type { Appender } from './appender.js'
-import { abortError, disposeWriteStream } from './lifecycle.js'
+import { disposeWriteStream } from './lifecycle.js'
 import { finished } from './node-stream.js'
+import { abortError } from './pipeline-failure.js'
 
 /**
  * Implements `await using` for writable() and transform(). Resolves only if all that was written is committed.

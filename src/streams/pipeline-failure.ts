@@ -66,6 +66,11 @@ export function namedError(name: string, code: string, message: string, options?
   return defineFields(new Error(message, options), { name, code })
 }
 
+/** Node's error for a stream that an AbortSignal destroyed. */
+export function abortError(reason: unknown): Error {
+  return namedError('AbortError', 'ABORT_ERR', 'The operation was aborted', { cause: reason })
+}
+
 function failedWithoutReason(cause: Error): Error {
   const message =
     'A source or stage of the pipeline failed without a reason, as with a bare reject() or abort(), so the input is incomplete. Fail with an Error to see the cause.'

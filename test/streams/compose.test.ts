@@ -1,0 +1,104 @@
+import { once } from 'node:events'
+import { PassThrough, type Readable, Writable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import { describe, expect, test } from 'vitest'
+import { openMemoryWal } from '../../src/extensions/testing/index.js'
+import { type Entry, lines, text } from '../../src/index.js'
+import { turns, until, walError } from '../helpers/waiting.js'
+
+async function* payloads(entries: AsyncIterable<Entry<string>>) {
+  for await (const { data } of entries) yield data
+}
+
+async function openQuietLog() {
+  const wal = await openMemoryWal({ encoding: text() })
+  await wal.append('a')
+  return wal
+}
+
+const stages: Record<string, (source: Readable, options?: { signal: AbortSignal }) => Readable> = {
+  'a generator': (source, options) => source.compose(payloads, options),
+  'a stream': (source, options) => source.compose(new PassThrough({ objectMode: true }), options),
+  'a generator before map()': (source, options) => source.compose(payloads).map(String, options),
+}
+
+describe.each(Object.entries(stages))('compose() of a quiet tail with %s', (_, compose) => {
+  test('rejects the pipeline with the error of its sink', async () => {
+    await using wal = await openQuietLog()
+    const failure = new Error('reset')
+    const sink = new Writable({ objectMode: true, write: (_chunk, _encoding, done) => setImmediate(done, failure) })
+    await expect(pipeline(compose(wal.readable()), sink)).rejects.toBe(failure)
+    expect(wal.stats().cursors).toBe(0)
+  })
+
+  test.each(['pipeline()', 'the operator'])('rejects if the signal of %s aborts', async owner => {
+    await using wal = await openQuietLog()
+    const stop = new AbortController()
+    const [options, sink] = [{ signal: stop.signal }, new PassThrough({ objectMode: true })]
+    const piping =
+      owner === 'pipeline()'
+        ? pipeline(compose(wal.readable()), sink, options)
+        : pipeline(compose(wal.readable(), options), sink)
+    await until(() => sink.readableLength === 1)
+    stop.abort()
+    await expect(piping).rejects.toMatchObject({ name: 'AbortError' })
+    expect(wal.stats().cursors).toBe(0)
+  })
+
+  test('rejects with the error of the tail', async () => {
+    await using wal = await openQuietLog()
+    const sink = new PassThrough({ objectMode: true })
+    const failing = walError(pipeline(compose(wal.readable()), sink), 'WAL_TRUNCATED')
+    await until(() => sink.readableLength === 1)
+    await wal.truncateAfter(0)
+    await failing
+  })
+
+  test.each(['before', 'after'])('closes without an error if it is destroyed %s its first read', async when => {
+    await using wal = await openQuietLog()
+    const composed = compose(wal.readable())
+    if (when === 'after') await once(composed, 'data')
+    await once(composed.destroy(), 'close')
+    await turns()
+    expect([composed.errored, wal.stats().cursors]).toEqual([null, 0])
+  })
+})
+
+test('destroy() aborts the signal of a waiting generator, and runs its cleanup', async () => {
+  await using wal = await openQuietLog()
+  let wasAborted: boolean | undefined
+  const composed = wal.readable().compose(async function* (entries: never, { signal }: { signal: AbortSignal }) {
+    try {
+      yield* payloads(entries)
+    } finally {
+      wasAborted = signal.aborted
+    }
+  } as never) as Readable
+  await once(composed, 'data')
+  await turns()
+  composed.destroy()
+  await turns()
+  expect(wasAborted).toBe(true)
+})
+
+test('a generator that returns early ends the result, and closes the tail', async () => {
+  await using wal = await openQuietLog()
+  async function* first(entries: AsyncIterable<Entry<string>>) {
+    for await (const { data } of entries) return yield data
+  }
+  expect(await (wal.readable().compose(first) as Readable).toArray()).toEqual(['a'])
+  expect(wal.stats().cursors).toBe(0)
+})
+
+test.each(['transform()', 'lines()'])('compose() of %s fails with its sink', async call => {
+  await using wal = await openMemoryWal({ encoding: text() })
+  const stage = call === 'lines()' ? lines() : wal.transform()
+  const failure = new Error('reset')
+  const sink = new Writable({ objectMode: true, write: (_chunk, _encoding, done) => setImmediate(done, failure) })
+  stage.write('a\n')
+  async function* letters(values: AsyncIterable<unknown>) {
+    for await (const _ of values) yield 'x'
+  }
+  await expect(pipeline(stage.compose(letters), sink)).rejects.toBe(failure)
+  await until(() => stage.destroyed)
+})
