@@ -1,7 +1,7 @@
-import type { Readable, Writable } from 'node:stream'
+import type { Writable } from 'node:stream'
 import { lineInputOf } from '../codec/encodings/encoding.js'
 import type { Encoding } from '../core/types/entries.js'
-import { ACCEPT_ARRAY } from './first-line.js'
+import { FIRST_LINE, type LineSource } from './first-line.js'
 
 /**
  * lines() refuses an input that is only one array of objects, because that would become one entry. A stream of batches
@@ -13,5 +13,5 @@ export function acceptArraySource(
   input: string | undefined,
 ): void {
   if (input !== 'batch' && lineInputOf(encoding)?.validate === undefined) return
-  stream.on('pipe', (source: Readable & { [ACCEPT_ARRAY]?: () => void }) => source[ACCEPT_ARRAY]?.())
+  stream.on('pipe', (source: LineSource) => source[FIRST_LINE]?.acceptAsRecord())
 }

@@ -1,10 +1,18 @@
-import type { Writable } from 'node:stream'
+import type { Readable, Writable } from 'node:stream'
 import type { Clock } from '../util/clock.js'
+import type { Line } from './line-splitter.js'
 
 type Timers = Pick<Clock, 'setTimer'>
 
-/** The method of lines() with which a write stream says that it takes arrays. */
-export const ACCEPT_ARRAY: unique symbol = Symbol('acceptArray')
+/** The property under which lines() shows its FirstLine to the write stream that it is piped into. */
+export const FIRST_LINE: unique symbol = Symbol('firstLine')
+
+export type LineSource = Readable & { readonly [FIRST_LINE]?: FirstLine }
+
+interface Held {
+  readonly line: Line
+  readonly text: string
+}
 
 /** An input that stays open this long after its first line is a live source, whose readers must not wait for the second. */
 const MAX_HOLD_MS = 500
@@ -14,15 +22,20 @@ const MAX_HOLD_MS = 500
  * NDJSON whose records are lists. So a first line that is an array of objects is held back, and is refused if the input
  * ends there. A live source cannot wait for that, so the line is passed on after a while. The input then still fails if
  * it ends there, so that its speed never decides whether it is valid.
+ *
+ * sync() and close() wait for the end of the hold. If they ended it, any caller could make an upload store its array.
  */
-export class FirstLine<Held> {
+export class FirstLine {
   /** False once somebody needs the line before the end of the input. */
   mayHold = true
   /** True if the reader takes arrays, so that the line is valid even as the whole input. */
   isRecord = false
   /** True once the held line has been passed on because its time was up. */
   wasPassedOn = false
+  /** Set by a write stream. `ended` resolves when the line is passed on, refused or dropped. */
+  onHold: ((ended: Promise<void>) => void) | undefined
   #held: Held | undefined
+  #onEnd: (() => void) | undefined
   #isDue = false
   #owner: { clock: Timers; onDue: () => void } | undefined
   #cancelTimer: (() => void) | undefined
@@ -35,11 +48,13 @@ export class FirstLine<Held> {
   hold(line: Held): void {
     this.#held = line
     this.#cancelTimer = this.#owner?.clock.setTimer(() => this.#expire(), MAX_HOLD_MS, { keepAlive: true })
+    this.onHold?.(new Promise(resolve => (this.#onEnd = resolve)))
   }
 
   #expire(): void {
     this.#isDue = true
     this.#owner?.onDue()
+    this.endHold()
   }
 
   /** Returns the held line once, when its time is up. take() still returns it. */
@@ -66,9 +81,15 @@ export class FirstLine<Held> {
 
   take(): Held | undefined {
     const held = this.#held
-    this.#cancelTimer?.()
+    this.endHold()
     this.#held = undefined
     return held
+  }
+
+  /** Leaves the line to take(). */
+  endHold(): void {
+    this.#cancelTimer?.()
+    this.#onEnd?.()
   }
 }
 

@@ -3,7 +3,7 @@ import type { WalError } from '../core/errors.js'
 import type { StreamReport, WalWritable } from '../core/types/write-streams.js'
 import { nextTick } from '../util/timers.js'
 import type { Appender } from './appender.js'
-import { writeNothing } from './first-line.js'
+import { FIRST_LINE, type LineSource, writeNothing } from './first-line.js'
 import { type Callback, destroyedError, settle } from './lifecycle.js'
 
 type Reporting = Pick<WalWritable, keyof StreamReport | 'unterminatedBytes' | 'settled'>
@@ -25,6 +25,7 @@ export function withReport<Options, Stream extends Writable>(Base: new (options:
       this.#appender = appender
       appender.pacing.stream = this
       appender.onLineDue(writeNothing.bind(this))
+      this.on('pipe', (source: LineSource) => appender.watchFirstLine(source[FIRST_LINE]))
     }
 
     override write(chunk: unknown, encoding?: BufferEncoding | Callback, callback?: Callback): boolean {

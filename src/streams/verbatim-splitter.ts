@@ -5,6 +5,7 @@ import type { JsonChecker } from '../codec/encodings/plain-json.js'
 import { findUnreadableNumber } from '../codec/encodings/rounded-number.js'
 import { VerbatimLine } from '../codec/encodings/verbatim.js'
 import { CR, LineSplitter, type Lines, type SplitterOptions } from './line-splitter.js'
+import type { Piece } from './pieces.js'
 
 interface VerbatimOptions extends SplitterOptions {
   /** Lets a line hold numbers that parsing rounds. See `JsonOptions.lossy`. */
@@ -40,9 +41,9 @@ export class VerbatimSplitter extends LineSplitter {
     this.#jsonChecker = options.jsonChecker
   }
 
-  override write(chunks: Parameters<LineSplitter['write']>[0]): Lines {
+  override write(piece: Piece): Lines {
     this.#reusedBytes = 0
-    return super.write(chunks)
+    return super.write(piece)
   }
 
   protected override get emitsBuffers(): boolean {
@@ -57,7 +58,7 @@ export class VerbatimSplitter extends LineSplitter {
   protected override allocate(length: number): Buffer {
     if (length > MAX_REUSED_BYTES || this.lineNumber === 1) return Buffer.allocUnsafe(length)
 
-    // Lines from earlier chunks of the same write() keep the old buffer alive.
+    // Lines from earlier parts of the same write() keep the old buffer alive.
     if (this.#reusedBytes + length > this.#reused.length) {
       this.#reused = Buffer.allocUnsafeSlow(Math.min(MAX_REUSED_BYTES, 2 * (this.#reusedBytes + length)))
       this.#reusedBytes = 0

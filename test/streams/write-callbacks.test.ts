@@ -21,6 +21,16 @@ describe.each(WRITE_STREAMS.filter(({ isAtomic }) => !isAtomic))('$method() of $
     await dispose(stream)
   })
 
+  test('fails only the callbacks of the chunks that are not stored', async () => {
+    const { wal, create } = await open()
+    const stream = create().on('error', () => undefined)
+    stream.cork()
+    const outcomes = Promise.allSettled([1, 2, Number.NaN, 4].map(n => written(stream, n)))
+    stream.uncork()
+    expect((await outcomes).map(({ status }) => status)).toEqual(['fulfilled', 'fulfilled', 'rejected', 'rejected'])
+    expect(await storedData(wal)).toEqual([1, 2])
+  })
+
   test.each(['queued', 'corked'])('stores %s chunks when it is disposed without end()', async state => {
     const { wal, create } = await open()
     const stream = create()
