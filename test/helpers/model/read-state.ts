@@ -97,6 +97,8 @@ async function checkKeyIndex(wal: WalFollower<string>, entries: readonly ModelEn
   const isLive = ({ key, version }: ModelEntry) => version! >= firstVersionOf(entries, key)
   const newest = new Map(entries.flatMap(entry => (entry.key === undefined ? [] : [[entry.key, entry]])))
   assert.deepEqual(await wal.keys().toArray(), [...newest.keys()].filter(key => isLive(newest.get(key)!)).sort())
+  for (const [key, { version }] of newest)
+    if (!KEYS.includes(key)) assert.equal(await wal.version(key), version, `the index has another version of ${key}`)
   for (const key of KEYS) {
     const stored = entries.filter(entry => entry.key === key)
     const last = stored.at(-1)?.version ?? 0

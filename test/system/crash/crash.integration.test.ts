@@ -54,6 +54,11 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
     expect(await injectFaults('--workload', 'backlog', '--policy', 'always')).toBeGreaterThan(100)
   })
 
+  it('finds each stored id, and no other, after a power loss, a kill or an I/O error at any operation', async () => {
+    await exploreCrashes(500, '--workload', 'ids', '--policy', 'always')
+    expect(await injectFaults('--workload', 'ids', '--policy', 'always', '--stride', '50')).toBeGreaterThan(100)
+  })
+
   it('lets retention follow only a durable checkpoint, whichever fsync fails', async () => {
     expect(await injectFaults('--workload', 'consume', '--policy', 'always', '--stride', '200')).toBeGreaterThan(80)
   })

@@ -62,7 +62,7 @@ async function replay(): Promise<boolean> {
   const workload = WORKLOADS.find(({ name }) => name === values.workload)
   if (workload === undefined) throw new TypeError('--at and --fault need --workload, --policy and --seed')
   const scenario = { workload, policy: values.policy as PolicyName, seed: firstSeed }
-  applyTuning(scenario.policy)
+  applyTuning(scenario.policy, workload)
   const failures = values.fault === undefined ? await replayCrash(scenario) : await replayFault(scenario, values.fault)
   for (const failure of failures) console.log(failure)
   console.log(`${failures.length} failures`)

@@ -20,10 +20,12 @@ export interface Result {
   failures: string[]
 }
 
+const workloadOf = (job: Job) => WORKLOADS.find(({ name }) => name === job.workload)
+
 parentPort?.on('message', (job: Job) => void run(job).then(result => parentPort?.postMessage(result)))
 
 async function run(job: Job): Promise<Result> {
-  const restore = applyTuning(job.policy)
+  const restore = applyTuning(job.policy, workloadOf(job))
   try {
     return await runJob(job)
   } finally {
@@ -43,7 +45,7 @@ async function runJob(job: Job): Promise<Result> {
     const { corruptions, failures } = await sweepCorruption(policy, seed, job.stride)
     return { count: corruptions, failures: failures.map(failure => `${policy}, seed ${seed}: ${failure}`) }
   }
-  const workload = WORKLOADS.find(known => known.name === job.workload)!
+  const workload = workloadOf(job)!
   if (job.kind === 'fault') {
     const { points, failures } = await new FaultLoop({ workload, policy, seed }, job.effort).run()
     return { count: points, failures: failures.map(describeFaultFailure) }

@@ -1,6 +1,6 @@
-import { resize } from '../../../src/core/tuning.js'
+import { resize, type Sizes } from '../../../src/core/tuning.js'
 import type { WalOptions } from '../../../src/core/types/opening.js'
-import { SMALL, UNOPTIMIZED } from '../../helpers/tuning.js'
+import { EAGER_FILTERS, SMALL, UNOPTIMIZED } from '../../helpers/tuning.js'
 import type { Harness } from './harness.js'
 
 /** A script of operations that is crashed at every step. Register new ones in workloads.ts. */
@@ -10,6 +10,8 @@ export interface Workload {
   startIndex?: number
   /** Set if retention advances firstIndex. */
   headMayAdvance?: boolean
+  /** Internal thresholds to lower with every policy. */
+  sizes?: Partial<Sizes>
   options?: (harness: Harness) => WalOptions
   /** Starts on an empty disk and must open the log itself. */
   run(harness: Harness): Promise<void>
@@ -35,14 +37,15 @@ export const POLICIES = {
 
 export type PolicyName = keyof typeof POLICIES
 
-/** Applies the internal tuning of the `small` and `plain` policies. Returns a function that restores the defaults. */
-export function applyTuning(policy: PolicyName): () => void {
-  if (policy.startsWith('small')) return resize(SMALL)
+/** Applies the internal tuning of a policy and a workload. Returns a function that restores the defaults. */
+export function applyTuning(policy: PolicyName, workload?: Workload): () => void {
+  if (policy.startsWith('small')) return resize({ ...SMALL, ...EAGER_FILTERS, ...workload?.sizes })
   // Small blocks are compressed on the main thread, which keeps the simulation deterministic.
   return resize({
     compressedBlockBytes: 2048,
     recoveryStartBytes: 200,
     snapshotVersions: 2,
     ...(policy.startsWith('plain') && UNOPTIMIZED),
+    ...workload?.sizes,
   })
 }

@@ -122,7 +122,7 @@ async function follow({ directory, ledger, program, state }: Job, signal: AbortS
 function corruptCaches(directory: string, corruption: ProcessFaults['cacheCorruption']): void {
   if (corruption === 'none' || !existsSync(directory)) return
   const paths = readdirSync(directory)
-    .filter(name => /\.idx$|\.keys$/.test(name))
+    .filter(name => /\.(idx|keys|filter)$/.test(name))
     .map(name => join(directory, name))
   const contents = paths.map(path => readFileSync(path))
   for (const [i, path] of paths.entries()) {

@@ -1,0 +1,31 @@
+import { WalError } from '../../../src/core/errors.js'
+import type { ModelEntry } from '../../helpers/model/oracle.js'
+import { Violation } from '../../helpers/model/violation.js'
+import type { Harness } from './harness.js'
+
+/**
+ * Checks that the running process finds the ids of its committed entries, and no others. It indexes an id when it accepts
+ * the entry, so a log that has failed must hide the ids of the commits that it has lost.
+ *
+ * `accepted` has the latest entry of each index. The oracle forgets those of a truncation even if that then fails.
+ */
+export async function checkIds(
+  { wal, mayFail }: Harness,
+  ids: readonly string[],
+  accepted: ReadonlyMap<number, ModelEntry>,
+): Promise<void> {
+  const bounds = () => `${wal.firstIndex} to ${wal.committedIndex}`
+  const isStored = ({ index }: ModelEntry) => index >= wal.firstIndex && index <= wal.committedIndex
+  for (const id of ids) {
+    const before = bounds()
+    const found = await wal.version(id).catch(error => {
+      const isExplained = error instanceof WalError && (mayFail || error.code === 'WAL_CLOSED')
+      if (!isExplained) throw error
+    })
+    if (found === undefined || bounds() !== before) continue
+
+    const expected = [...accepted.values()].findLast(entry => entry.key === id && isStored(entry))?.version ?? 0
+    if (found !== expected)
+      throw new Violation(`a log that is ${wal.status} with ${before} has version ${found} of ${id}, not ${expected}`)
+  }
+}
