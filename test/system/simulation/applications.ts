@@ -1,5 +1,7 @@
+import { resize } from '../../../src/core/tuning.js'
 import { Random } from '../../helpers/random.js'
 import { calls } from './calls/application.js'
+import { corrections } from './corrections/application.js'
 import { delivery } from './delivery/application.js'
 import { positions } from './positions/application.js'
 import { projection } from './projection/application.js'
@@ -25,6 +27,7 @@ const APPLICATIONS: Record<string, Application<object>> = {
   sweep,
   tails,
   updates,
+  corrections,
 }
 
 export function applicationOf(name: string): Application<object> {
@@ -45,5 +48,7 @@ function chooseApplication(seed: number): string {
 
 export function simulate(scenario: Scenario, options: RunOptions = {}): Promise<Run> {
   replaceFeedScheduler()
-  return new Run(options).execute(applicationOf(scenario.application), scenario)
+  const application = applicationOf(scenario.application)
+  const restoreSizes = resize(application.sizes ?? {})
+  return new Run(options).execute(application, scenario).finally(restoreSizes)
 }

@@ -1,3 +1,4 @@
+import type { Sizes } from '../../../src/core/tuning.js'
 import type { Random } from '../../helpers/random.js'
 import { clock, runTimers, SECOND } from './time.js'
 
@@ -13,6 +14,8 @@ export interface Scenario {
 export interface Application<Plan> {
   /** Its share of the seeds, relative to the other applications. */
   weight: number
+  /** Internal thresholds to lower during its runs. */
+  sizes?: Partial<Sizes>
   generate(random: Random): Plan
   /** Runs the program, its world and its oracles in virtual time. */
   run(scenario: Plan & Scenario, run: Run): Promise<void>
