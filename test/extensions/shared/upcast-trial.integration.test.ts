@@ -4,7 +4,7 @@ import { type EntryMetadata, json } from '../../../src/index.js'
 import { upcastTrialSuite, WRITES } from '../../codec/upcast-trial-suite.js'
 import { sharedFixture } from '../../helpers/shared/fixture.js'
 
-upcastTrialSuite(WRITES, async encoding => (await sharedFixture().share({ encoding })) as never)
+upcastTrialSuite(WRITES, async encoding => (await sharedFixture().share({ encoding } as never)) as never)
 
 it('accepts an upcast that treats old indexes and the first version of a key differently', async () => {
   const { share } = sharedFixture()
@@ -13,7 +13,7 @@ it('accepts an upcast that treats old indexes and the first version of a key dif
   const schema = z.object({ cents: z.string().transform(Number) })
   const upcast = (stored: unknown, { index, version }: EntryMetadata) =>
     index === 1 || version === 1 ? schema.parse(stored) : stored
-  const wal = await share({ encoding: json<unknown>({ schema, upcast }) })
+  const wal = await share({ encoding: json<unknown>({ schema, upcast }) } as never)
   await wal.append({ cents: '2' }, { key: 'a' })
   expect((await wal.replay().toArray()).map(({ data }) => data)).toEqual([{ cents: 1 }, { cents: 2 }])
 })
