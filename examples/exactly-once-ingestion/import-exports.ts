@@ -10,7 +10,7 @@ import { createReadStream, readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { pipeline } from 'node:stream/promises'
-import { type Info, type Options, parse } from 'csv-parse'
+import { type InfoRecord, type Options, parse } from 'csv-parse'
 import { firstValueFrom } from 'rxjs'
 import { json, openWal, type WalError } from 'walrus-wal'
 import { scanLog } from 'walrus-wal/rxjs'
@@ -106,7 +106,8 @@ const CSV_OPTIONS: Options = {
   trim: true,
   skip_empty_lines: true,
   skip_records_with_empty_values: true,
-  skip_records_with_error: true, // The parser emits 'skip' for each.
+  // Such a row gets `info.error`. A misplaced quote still fails the file, because it hides where the next rows start.
+  relax_column_count: true,
   columns: checkHeader,
   cast: cleanCell,
   info: true,
@@ -114,14 +115,14 @@ const CSV_OPTIONS: Options = {
 
 async function importCsv(path: string): Promise<void> {
   const parser = parse({ ...CSV_OPTIONS, delimiter: await delimiterOf(path) })
-  parser.on('skip', error => report(`${path}:${error.lines}`, error))
 
   // The parser reads ahead of the log, so its current line is not that of a refused row.
   const lineOf = new WeakMap<Row, number>()
-  async function* noteLines(parsed: AsyncIterable<{ record: Row; info: Info }>) {
+  async function* noteLines(parsed: AsyncIterable<{ record: Row; info: InfoRecord }>) {
     for await (const { record, info } of parsed) {
       lineOf.set(record, info.lines)
-      yield record
+      if (info.error) report(`${path}:${info.lines}`, info.error)
+      else yield record
     }
   }
 
@@ -139,7 +140,7 @@ const folder = process.argv[2]!
 const visibleNames = readdirSync(folder).filter(name => !name.startsWith('.'))
 for (const name of visibleNames) {
   const path = join(folder, name)
-  await importFile(path).catch(error => report(path, error))
+  await importFile(path).catch(error => report(`Cannot import ${path}`, error))
 }
 
 // 4. Print the total, and close.

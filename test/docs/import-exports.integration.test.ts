@@ -75,6 +75,7 @@ it('reports each bad row with its file and line, imports the rest, and exits wit
     rowOf('ambiguous-date', 1, '01/02/2026'),
     rowOf('first', 2),
     'short,row',
+    `${rowOf('long', 1)},extra`,
   ]
   const { errors, ...result } = await importFiles({
     'a.csv': [HEADER, rowOf('first', 1), '', ...badRows, rowOf('last', 10)].join('\r\n'),
@@ -93,7 +94,8 @@ it('reports each file that it cannot read on one line, imports the rest, and exi
     'b.csv': `Sales of January\n${HEADER}\n${rowOf('title', 1)}`,
     'c.csv': Buffer.from(`${HEADER},name\n${rowOf('latin-1', 1)},Zoë`, 'latin1'),
     'd.xlsx': 'PK',
-    'e.csv': `${HEADER}\n${rowOf('good', 5)}`,
+    'e.csv': `${HEADER}\n${rowOf('"quote"d', 1)}`,
+    'f.csv': `${HEADER}\n${rowOf('good', 5)}`,
   })
 
   expect(result).toEqual({
@@ -104,6 +106,7 @@ it('reports each file that it cannot read on one line, imports the rest, and exi
       expect.stringContaining('b.csv: The first row must name the column "id" once'),
       expect.stringContaining('c.csv: Line 2 is not UTF-8'),
       expect.stringContaining('d.xlsx: Only .csv'),
+      expect.stringMatching(/^Cannot import .*e.csv: Invalid Closing Quote.* at line 2/),
     ],
   })
 })
