@@ -20,7 +20,7 @@ import {
 import type { PostingLog } from './posting-log.js'
 
 /** Each slice of buckets costs a pass over the entries. */
-const MAX_SLICES = 8
+const MAX_SLICES = 4
 /** Postings that are encoded between two yields. */
 const POSTINGS_PER_STEP = 16_384
 
@@ -135,9 +135,11 @@ export class TableEncoder {
     const directory = this.#directory
     const { offsets, crcs } = directory
     const olderAt = offsets[crcs.length]!
+    const start = this.#start
+    const sliceOf = this.#sliceOf
     let first = from
-    for (let written = 0; first <= this.#end && written < POSTINGS_PER_STEP; first++) {
-      if (this.#sliceOf[first - this.#start] !== slice) continue
+    for (let written = 0; first - start < sliceOf.length && written < POSTINGS_PER_STEP; first++) {
+      if (sliceOf[first - start] !== slice) continue
       const bucket = directory.bucket(log.hashOf(first))
       const newest = log.newestOf(first, this.#end)
       const keyEnd = copyKey(log.storedKeys, log.keyOffsetOf(first), output.bytes, this.#bucketEnds[bucket]! - sliceAt)
