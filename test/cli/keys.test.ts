@@ -2,6 +2,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { classifyLastLine } from '../../src/cli/last-line.js'
 import { inspectWal } from '../../src/extensions/admin/index.js'
+import { json } from '../../src/index.js'
 import { indexes, useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 import { openLog } from '../helpers/open-log.js'
 
@@ -172,4 +173,20 @@ it('escapes terminal controls in JSON output without changing the values', async
     expect(out).toMatch(/^[\n -~]+$/)
     expect(JSON.stringify(JSON.parse(out))).toContain(odd)
   }
+})
+
+it('prints the same NDJSON for plain entries in runs as for single ones', async () => {
+  await using wal = await openLog('log', { encoding: json() })
+  await wal.appendEntries([
+    { data: { a: 1 } },
+    { data: { text: 'é\u2028\u202e\x7f' }, key: 'k\u202e' },
+    { data: 'scalar', key: '"quoted"' },
+    { data: [1], headers: { name: 'value' } },
+    { data: { b: 2 }, key: 'k\u202e' },
+  ])
+  // A limit selects the other route.
+  const single = await walrus('cat log --format ndjson --limit 100')
+  expect(single.out.split('\n')).toHaveLength(6)
+  expect(await walrus('cat log --format ndjson')).toEqual(single)
+  expect(await indexes('cat log --from 2 --to 4')).toEqual([2, 3, 4])
 })
