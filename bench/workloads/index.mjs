@@ -5,6 +5,7 @@ import { consumers } from './consumers.mjs'
 import { examples } from './examples.mjs'
 import { followers } from './followers.mjs'
 import { history } from './history.mjs'
+import { imports } from './imports.mjs'
 import { jetstream } from './jetstream.mjs'
 import { keys } from './keys.mjs'
 import { large } from './large.mjs'
@@ -63,6 +64,7 @@ export const workloads = Object.entries({
   reasons,
   producers,
   unique,
+  imports,
   followers,
   peers,
   lines,

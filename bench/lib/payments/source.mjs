@@ -1,7 +1,8 @@
 // The payments that both programs store.
 import { setTimeout as sleep } from 'node:timers/promises'
 
-const centsOf = i => 100 + ((i * 7919) % 9900)
+// The product must fit in 31 bits. Otherwise V8 turns to floating point midway, and compiles the pipeline again.
+const centsOf = i => 100 + (((i % 9900) * 7919) % 9900)
 
 export function* payments(count) {
   for (let i = 0; i < count; i++) yield centsOf(i)
