@@ -59,7 +59,7 @@ const WITHOUT_UNDO = {
 }
 
 /** What decides whether a view can take a record back. */
-export interface UndoingView {
+interface UndoingView {
   readonly call: keyof typeof WITHOUT_UNDO
   readonly hasUndo: boolean
   readonly from: 'start' | undefined
