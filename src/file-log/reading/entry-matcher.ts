@@ -31,7 +31,15 @@ export class EntryMatcher implements StoredEntries {
   }
 
   get(index: number): Entry<Buffer> {
-    return index > this.#side.state.committedIndex ? this.#getQueued(index) : this.#side.getSync(index)
+    const { format, committedIndex } = this.#side.state
+    if (index > committedIndex) return this.#getQueued(index)
+
+    // A correction asks for the entry that match() has just refused, and the next record is likely to follow that one.
+    const entry = this.#isAt(index) ? format.readEntry(this.#window!, this.#position, index) : undefined
+    if (entry === undefined) return this.#side.getSync(index)
+    entry.data = Buffer.from(entry.data)
+    this.#advance()
+    return entry
   }
 
   matchNext(key: string, data: Uint8Array): number | undefined {
@@ -48,11 +56,18 @@ export class EntryMatcher implements StoredEntries {
 
     const isNearby = index >= this.#index && index < this.#index + NEARBY_ENTRIES
     while (isNearby && this.#index < index && this.#index <= this.#lastIndex) this.#advance()
-    if (isNearby && this.#index === index && this.matchNext(key, data) !== undefined) return true
-
-    this.#aheadBytes = isNearby ? Math.min(4 * this.#aheadBytes + 1024, MAX_AHEAD_BYTES) : 0
-    this.#read(index)
+    if (!this.#isAt(index)) {
+      this.#aheadBytes = isNearby ? Math.min(4 * this.#aheadBytes + 1024, MAX_AHEAD_BYTES) : 0
+      this.#read(index)
+    }
     return this.matchNext(key, data) !== undefined
+  }
+
+  /** Whether the window has all of this entry at `#position`. */
+  #isAt(index: number): boolean {
+    if (index !== this.#index || index > this.#lastIndex) return false
+    const span = this.#side.state.format.entrySpan(this.#window!, this.#position)
+    return span !== undefined && this.#position + span <= this.#window!.length
   }
 
   #advance(): void {
