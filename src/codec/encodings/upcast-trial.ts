@@ -14,19 +14,26 @@ type Carrier = { [TRIAL]?: Trial | undefined }
 /** Holds the trial of the record that is being encoded. Global, because a custom encoding may wrap another copy's json(). */
 const scope = globalThis as Carrier
 
-/** Runs the trial now. If it asks for any metadata, its result is void, and takeTrial() must pass it on. */
-export function tryOrDefer(trial: Trial): void {
+/**
+ * Returns a function that runs the trials of one `upcast`. A trial that asks for any metadata is void, and takeTrial() must
+ * pass it on. Later ones are deferred at once, because the exception is slow.
+ */
+export function createTrialRunner(): (trial: Trial) => void {
   let needsEntry = false
   function ask(): never {
     needsEntry = true
     throw new Error('The entry has no metadata yet')
   }
-  try {
-    trial(new Proxy({} as EntryMetadata, { get: ask, has: ask, ownKeys: ask, getOwnPropertyDescriptor: ask }))
-  } catch (error) {
-    if (!needsEntry) throw error
+  const noEntry = new Proxy({} as EntryMetadata, { get: ask, has: ask, ownKeys: ask, getOwnPropertyDescriptor: ask })
+
+  return trial => {
+    try {
+      if (!needsEntry) trial(noEntry)
+    } catch (error) {
+      if (!needsEntry) throw error
+    }
+    if (needsEntry) scope[TRIAL] = trial
   }
-  if (needsEntry) scope[TRIAL] = trial
 }
 
 /** Call it before an encoder runs. An application that calls `encode()` itself leaves a trial behind. */
