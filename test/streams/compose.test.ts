@@ -17,9 +17,9 @@ async function openQuietLog() {
 }
 
 const stages: Record<string, (source: Readable, options?: { signal: AbortSignal }) => Readable> = {
-  'a generator': (source, options) => source.compose(payloads, options),
+  'a generator': (source, options) => source.compose<Readable>(payloads, options),
   'a stream': (source, options) => source.compose(new PassThrough({ objectMode: true }), options),
-  'a generator before map()': (source, options) => source.compose(payloads).map(String, options),
+  'a generator before map()': (source, options) => source.compose<Readable>(payloads).map(String, options),
 }
 
 describe.each(Object.entries(stages))('compose() of a quiet tail with %s', (_, compose) => {
@@ -84,7 +84,10 @@ test('destroy() aborts the signal of a waiting generator, and runs its cleanup',
 test('a generator that returns early ends the result, and closes the tail', async () => {
   await using wal = await openQuietLog()
   async function* first(entries: AsyncIterable<Entry<string>>) {
-    for await (const { data } of entries) return yield data
+    for await (const { data } of entries) {
+      yield data
+      return
+    }
   }
   expect(await (wal.readable().compose(first) as Readable).toArray()).toEqual(['a'])
   expect(wal.stats().cursors).toBe(0)

@@ -53,7 +53,7 @@ describe.each(Object.entries(FEEDS))('a list that is the first line of %s', (nam
     const syncing = wal.sync()
     source.end()
     await syncing
-    expect([(await outcome).code, wal.lastIndex]).toEqual(['WAL_INVALID_ENTRY', 0])
+    expect([await outcome, wal.lastIndex]).toMatchObject([{ code: 'WAL_INVALID_ENTRY' }, 0])
   })
 
   describe.each(IS_WINDOWS || name === 'transform()' ? [openWal] : [openWal, shareWal])('with %o', open => {
@@ -80,6 +80,6 @@ describe.each(Object.entries(FEEDS))('a list that is the first line of %s', (nam
     await wal.append(1)
     const { outcome } = await startFeed(feed, wal)
     await wal.truncateAfter(0)
-    expect([(await outcome).code, wal.lastIndex]).toEqual(['WAL_TRUNCATED', 0])
+    expect([await outcome, wal.lastIndex]).toMatchObject([{ code: 'WAL_TRUNCATED' }, 0])
   })
 })
