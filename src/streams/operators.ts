@@ -35,10 +35,11 @@ export function composeWith(streams: Composing): Operator {
     const duplex = typeof stage === 'function' ? interruptible(stage as Stage, streams) : stage
     const stages = streams.compose(this, duplex)
     const destroyStages = stages._destroy
-    stages._destroy = (error, callback) => {
+    const destroyAtOnce: Duplex['_destroy'] = (error, callback) => {
       destroyStages.call(stages, error, () => undefined)
       callback(error)
     }
+    stages._destroy = destroyAtOnce
 
     const output = callBefore(streams.Readable.from(stages), '_destroy', () => stages.destroy())
     stages.on('error', error => output.destroy(error))
