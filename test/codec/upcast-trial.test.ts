@@ -3,7 +3,7 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { z } from 'zod'
 import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { type Encoding, type EntryMetadata, json } from '../../src/index.js'
-import { upcastTrialSuite, WRITES, WRITES_OF_ONE_WRITER } from '../contract/upcast-trial-suite.js'
+import { upcastTrialSuite, WRITES, WRITES_OF_ONE_WRITER } from '../helpers/upcast-trial-suite.js'
 
 async function open(encoding: Encoding<unknown>) {
   const wal = await openMemoryWal({ encoding })

@@ -1,6 +1,6 @@
 import { onTestFinished } from 'vitest'
 import { openJetStreamWal } from '../../../src/extensions/jetstream/index.js'
-import { upcastTrialSuite, WRITES, WRITES_OF_ONE_WRITER } from '../../contract/upcast-trial-suite.js'
+import { upcastTrialSuite, WRITES, WRITES_OF_ONE_WRITER } from '../../helpers/upcast-trial-suite.js'
 import { uniqueName } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 

@@ -1,7 +1,7 @@
 import { expect, it } from 'vitest'
 import { z } from 'zod'
 import { type EntryMetadata, json } from '../../../src/index.js'
-import { upcastTrialSuite, WRITES } from '../../contract/upcast-trial-suite.js'
+import { upcastTrialSuite, WRITES } from '../../helpers/upcast-trial-suite.js'
 import { sharedFixture } from '../../helpers/shared/fixture.js'
 
 upcastTrialSuite(WRITES, async encoding => (await sharedFixture().share({ encoding } as never)) as never)
