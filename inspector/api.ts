@@ -10,12 +10,16 @@ export async function request<T>(method: string, path: string, params: Params = 
   const response = await fetch(`api/${path}?${query}`, { method, headers, ...(signal && { signal }) })
   const body = await response.json().catch(() => undefined)
   signal?.throwIfAborted()
-  if (!response.ok || body === undefined)
-    throw Object.assign(new Error(body?.error ?? `Unexpected response (HTTP ${response.status}).`), {
-      code: body?.code,
-      status: response.status,
-    })
-  return body as T
+  if (response.ok && body !== undefined) return body as T
+  const { status } = response
+  throw Object.assign(new Error(body?.error ?? statusText(status)), { code: body?.code, status })
+}
+
+/** Node.js or a proxy refuses a long URL before the inspector sees it. */
+function statusText(status: number): string {
+  return status === 414 || status === 431
+    ? `The request is too long for the server (HTTP ${status}). Shorten the search, the filter or the key.`
+    : `Unexpected response (HTTP ${status}).`
 }
 
 export function get<T>(path: string, params?: Params, signal?: AbortSignal): Promise<T> {
@@ -30,4 +34,24 @@ export function errorMessage(error: unknown): string {
 export function isUnreachable(error: unknown): boolean {
   const { status } = error as { status?: number }
   return status === undefined || status >= 502
+}
+
+/** Why a change has failed. */
+export interface Refusal {
+  message: string
+  /** Set if it only asks to stop the service or the consumer, and so ends when that has stopped. */
+  isBusy: boolean
+}
+
+export function refusalOf(error: unknown): Refusal {
+  const { code } = error as { code?: string }
+  return { message: errorMessage(error), isBusy: code === 'WAL_LOCKED' || code === 'WAL_CONSUMER_ACTIVE' }
+}
+
+/** Sends a change. Without an answer, the page cannot know its outcome. */
+export function change<T>(path: string, params: Params): Promise<T> {
+  return request<T>('POST', path, params).catch(error => {
+    if (!isUnreachable(error)) throw error
+    throw new Error('The server did not answer, so the change may have been applied. Check before you repeat it.')
+  })
 }

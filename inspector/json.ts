@@ -1,6 +1,7 @@
 // Values are displayed as slices of the stored text. JSON.parse() would round 64-bit integers, reorder numeric keys
 // and drop duplicate ones.
 import { type Node, parseTree } from 'jsonc-parser'
+import { readableJson } from '../src/extensions/inspector/row-text.js'
 import type { EntryReport } from './types.js'
 
 const MAX_FIELD_DEPTH = 6
@@ -24,7 +25,7 @@ export function members({ type, children = [] }: Node): [string | number, Node][
 }
 
 export function sourceText(text: string, { offset, length }: Node): string {
-  return text.slice(offset, offset + length)
+  return readableJson(text.slice(offset, offset + length))
 }
 
 /** Maps paths in filter syntax, such as `data.customer.name` and `headers.type`, to their display text. */

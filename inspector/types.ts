@@ -30,6 +30,8 @@ export interface State {
   canTrim?: boolean
   deletesConsumed?: boolean
   full?: FullLog
+  /** When a service that has ended last found the log full. */
+  lastFullAt?: number
   /** Absent if it is unknown. */
   retention?: { maxSegments?: number; maxBytes?: number; maxAgeMs?: number }
   verification: VerificationState

@@ -10,6 +10,13 @@ const TYPES = {
   '.txt': 'text/plain; charset=utf-8',
   '.svg': 'image/svg+xml',
 }
+/** The files of src/ that the page imports. */
+const SHARED_SOURCES = [
+  'util/duration.ts',
+  'util/printable.ts',
+  'extensions/admin/held-space.ts',
+  'extensions/inspector/row-text.ts',
+]
 const LIBRARIES = ['vite', 'preact', 'uplot', '@tanstack/virtual-core', 'jsonc-parser']
 
 /**
@@ -32,7 +39,7 @@ function hashInputs(root) {
   const folder = join(root, 'inspector')
   const files = readdirSync(folder, { recursive: true, withFileTypes: true }).filter(entry => entry.isFile())
   for (const path of files.map(file => join(file.parentPath, file.name)).sort()) hash.update(readFileSync(path))
-  hash.update(readFileSync(join(root, 'src/util/duration.ts')))
+  for (const path of SHARED_SOURCES) hash.update(readFileSync(join(root, 'src', path)))
   for (const name of LIBRARIES) hash.update(readFileSync(join(root, 'node_modules', name, 'package.json')))
   return hash.digest('hex')
 }

@@ -1,6 +1,6 @@
 import type { ComponentChildren } from 'preact'
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks'
-import { errorMessage } from '../api.js'
+import { type Refusal, refusalOf } from '../api.js'
 import { Alert } from '../components.jsx'
 
 /** What the server says that a change would do. `apply` carries that state, and is absent if there is nothing to do. */
@@ -23,7 +23,7 @@ interface ChangeDialogProps {
 /** Shows the summary of a change before applying it. */
 export function ChangeDialog({ title, confirmLabel, input, children, writerState, plan, onClose }: ChangeDialogProps) {
   const dialog = useRef<HTMLDialogElement>(null)
-  const [{ planned, error }, setResult] = useState<{ planned?: Plan & { input?: string }; error?: string }>({})
+  const [{ planned, error }, setResult] = useState<{ planned?: Plan & { input?: string }; error?: Refusal }>({})
   const [isApplying, setApplying] = useState(false)
   const current = planned?.input === input ? planned : undefined
   useLayoutEffect(() => dialog.current!.showModal(), [])
@@ -32,11 +32,10 @@ export function ChangeDialog({ title, confirmLabel, input, children, writerState
     () => dialog.current!.querySelector<HTMLElement>(current ? '.effect' : 'input, button')!.focus(),
     [current],
   )
-  // The usual refusal asks to stop the service.
   useEffect(() => {
-    if (writerState === 'closed' || writerState === 'crashed') setResult(({ planned }) => ({ planned }))
+    if (error?.isBusy && (writerState === 'closed' || writerState === 'crashed')) setResult({})
   }, [writerState])
-  const fail = (cause: unknown) => setResult({ error: errorMessage(cause) })
+  const fail = (cause: unknown) => setResult({ error: refusalOf(cause) })
 
   const showSummary = (event: Event) => {
     event.preventDefault()
@@ -69,7 +68,7 @@ export function ChangeDialog({ title, confirmLabel, input, children, writerState
           </div>
         )}
       </form>
-      <Alert>{error}</Alert>
+      <Alert>{error?.message}</Alert>
       {current && (
         <>
           <p tabIndex={-1} class="warn effect" data-testid="effect" role="status">

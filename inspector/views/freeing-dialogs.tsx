@@ -1,7 +1,7 @@
 import { useState } from 'preact/hooks'
+import type { Backlog } from '../../src/extensions/admin/consumer-changes.js'
 import type { TrimReport } from '../../src/extensions/admin/trim.js'
-import type { Backlog } from '../../src/extensions/inspector/freeing.js'
-import { get, request } from '../api.js'
+import { change, get } from '../api.js'
 import { formatBytes, formatCount, plural } from '../format.js'
 import type { State } from '../types.js'
 import { ChangeDialog, type Plan } from './change-dialog.jsx'
@@ -10,16 +10,18 @@ const MIB = 1 << 20
 
 interface DialogProps {
   state: State
+  /** Gets a sentence that says what was done. */
+  onDone: (text: string) => void
   onClose: () => void
 }
 
-export function DeleteDialog({ name, state, onClose }: DialogProps & { name: string }) {
+export function DeleteDialog({ name, state, onDone, onClose }: DialogProps & { name: string }) {
   const plan = async (): Promise<Plan> => {
-    const { firstIndex, lastIndex } = await get<Backlog>('delete', { consumer: name })
-    const backlog = plural(Math.max(0, lastIndex - firstIndex + 1), 'entry', 'entries')
+    const { firstIndex, lastIndex, finished } = await get<Backlog>('delete', { consumer: name })
+    const backlog = plural(Math.max(0, lastIndex - firstIndex + 1 - finished), 'entry', 'entries')
     return {
       summary: `${name} will be deleted with ${backlog} unprocessed. It then no longer holds the entries from ${formatCount(firstIndex)} on, including any that are appended after this summary.`,
-      apply: () => request('POST', 'delete', { consumer: name, firstIndex }),
+      apply: () => change('delete', { consumer: name, firstIndex }).then(() => onDone(`${name} was deleted.`)),
     }
   }
   return (
@@ -33,12 +35,23 @@ export function DeleteDialog({ name, state, onClose }: DialogProps & { name: str
         Delete it only if it will never run again. If retention.holdForConsumers lists it, remove it there too, or it
         holds the log again after the next start.
       </p>
+      {state.consumers?.some(known => known.name === name && known.isProjection) && (
+        <p class="warn">
+          This deletes only the hold of the view, and not its database. Once the log has deleted entries that the view
+          lacks, the view can neither catch up nor be rebuilt without a backup of the log.
+        </p>
+      )}
     </ChangeDialog>
   )
 }
 
-export function TrimDialog({ state, onClose }: DialogProps) {
+export function TrimDialog({ state, onDone, onClose }: DialogProps) {
   const [input, setInput] = useState(String(Math.floor((state.stats?.usedBytes ?? 0) / 2 / MIB)))
+  const trim = async (before: number) => {
+    const { removedSegments, freedBytes, firstIndex } = await change<TrimReport>('trim', { before })
+    const deleted = `${plural(removedSegments, 'segment')} (${formatBytes(freedBytes)})`
+    onDone(`Deleted ${deleted}. The log now starts at entry ${formatCount(firstIndex)}.`)
+  }
   const plan = async (): Promise<Plan> => {
     const report = await get<TrimReport>('trim', { keepBytes: Math.floor(Number(input) * MIB) })
     const { firstIndex, removedSegments, freedBytes, consumers } = report
@@ -48,7 +61,7 @@ export function TrimDialog({ state, onClose }: DialogProps) {
         : `${plural(removedSegments, 'segment')} (${formatBytes(freedBytes)}) will be deleted, with all entries before ${formatCount(firstIndex)}.`
     return {
       summary: consumers.length === 0 ? effect : `${effect} The rest is held for ${consumers.join(', ')}.`,
-      apply: removedSegments === 0 ? undefined : () => request('POST', 'trim', { before: firstIndex }),
+      apply: removedSegments === 0 ? undefined : () => trim(firstIndex),
     }
   }
   return (

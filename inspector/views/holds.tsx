@@ -1,4 +1,5 @@
 import { useState } from 'preact/hooks'
+import { keepsLogFull } from '../../src/extensions/admin/held-space.js'
 import type { HoldReport } from '../../src/log/hold-advice.js'
 import { Alert } from '../components.jsx'
 import { formatCount } from '../format.js'
@@ -12,15 +13,22 @@ export function Holds({ state }: { state: State }) {
   const { holds, error, reload } = useHolds(state)
   const [deleting, setDeleting] = useState<string>()
   const [isTrimming, setTrimming] = useState(false)
+  const [done, setDone] = useState<string>()
   const close = () => {
     setDeleting(undefined)
     setTrimming(false)
     reload()
   }
-  const blocking = holds?.filter(hold => keepsLogFull(hold, state))
+  const blocking = holds?.filter(hold => full && keepsLogFull(hold, state.segments?.[0], full.cause))
+  const hasError = ({ name }: HoldReport) => state.consumers?.some(known => known.name === name && known.error)
   return (
     <>
       <Alert>{error}</Alert>
+      {done && (
+        <p class="notice good" data-testid="confirmation" role="status">
+          {done}
+        </p>
+      )}
       {full && (
         <section class="card">
           <h2>What frees the log</h2>
@@ -53,7 +61,9 @@ export function Holds({ state }: { state: State }) {
                   <td class="numeric" data-label="From entry">
                     {formatCount(hold.from)}
                   </td>
-                  <td>{hold.step}</td>
+                  <td>
+                    {hold.step} {hasError(hold) && <a href="#consumers">Show its error</a>}
+                  </td>
                   {!readOnlyReason && (
                     <td class="numeric">
                       {canDelete(hold, state) && (
@@ -69,15 +79,10 @@ export function Holds({ state }: { state: State }) {
           </table>
         </div>
       )}
-      {deleting !== undefined && <DeleteDialog name={deleting} state={state} onClose={close} />}
-      {isTrimming && <TrimDialog state={state} onClose={close} />}
+      {deleting !== undefined && <DeleteDialog name={deleting} state={state} onDone={setDone} onClose={close} />}
+      {isTrimming && <TrimDialog state={state} onDone={setDone} onClose={close} />}
     </>
   )
-}
-
-/** Segments are deleted whole and oldest first, so the readers of that one hold all the space. */
-function keepsLogFull({ from, pausesLog }: HoldReport, { full, segments }: State): boolean {
-  return full !== undefined && (pausesLog || full.cause === 'disk') && from <= (segments?.[0]?.lastIndex ?? 0)
 }
 
 /** A running writer keeps a listed name that has no checkpoint for as long as its options list it. */
@@ -85,19 +90,15 @@ function canDelete({ name, kind }: HoldReport, { isWriter, consumers = [] }: Sta
   return (kind === 'consumer' || kind === 'shipper') && (!isWriter || consumers.some(known => known.name === name))
 }
 
-function nextStep({ full, segments = [] }: State, blocking: HoldReport[] | undefined): string {
-  const { cause, isStopped } = full!
+function nextStep({ full, writer, segments = [] }: State, blocking: HoldReport[] | undefined): string {
+  const isStopped = writer?.state === 'closed' || writer?.state === 'crashed'
   const then = isStopped ? 'Then start the service.' : 'Writes then resume by themselves.'
-  const freeSpace = 'Free space outside the log, or enlarge the volume, but delete no file of the log by hand.'
-  const first = cause === 'disk' ? `${freeSpace} ` : ''
   if (segments.length === 0) return `Get the slowest reader under Consumers running, or raise the limit. ${then}`
-  if (blocking === undefined) return first
-  if (blocking.length > 0) {
-    const names = blocking.map(({ label }) => label).join(' and ')
-    const other = cause === 'disk' ? '' : ' You can also raise retention.maxBytes.'
-    return `${first}The oldest segment is held by ${names}, so it cannot be deleted. The table says what releases it.${other} ${then}`
-  }
-  if (cause === 'disk')
-    return `${first}No reader holds the oldest segment, so you can also delete old segments, or set a retention.maxBytes that fits the disk. ${then}`
-  return `No stored checkpoint holds the oldest segment.${isStopped ? ' Start the service. At retention.maxBytes, it deletes that segment itself.' : ''}`
+
+  const names = blocking?.map(({ label }) => label).join(' and ')
+  const held = names
+    ? `The oldest segment is held by ${names}, so it cannot be deleted. The table says what releases it. `
+    : ''
+  if (full!.cause === 'limit') return `${held}You can raise retention.maxBytes. ${then}`
+  return `Free space outside the log, or enlarge the volume, but delete no file of the log by hand. ${held}${then}`
 }

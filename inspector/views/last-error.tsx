@@ -55,6 +55,8 @@ function NextStep(props: LastErrorProps) {
       </p>
     )
   if (step === 'isolate') {
+    if (readOnlyReason !== undefined)
+      return <p class="dim">The handler got them in one call. An inspector that allows changes can find the entry.</p>
     const stop = isEmbedded ? (state === 'stopped' ? '' : 'stop the consumer, ') : 'stop the service, '
     return (
       <>
@@ -63,11 +65,9 @@ function NextStep(props: LastErrorProps) {
           {startText(props).toLowerCase()}. That skips nothing, but the entries of that call before the failing one are
           delivered again.
         </p>
-        {readOnlyReason === undefined && (
-          <button type="button" onClick={onIsolate}>
-            Find the entry
-          </button>
-        )}
+        <button type="button" onClick={onIsolate}>
+          Find the entry
+        </button>
       </>
     )
   }

@@ -1,6 +1,6 @@
 import { useState } from 'preact/hooks'
 import type { SeekEffect } from '../../src/extensions/admin/consumer-changes.js'
-import { get, request } from '../api.js'
+import { change, get } from '../api.js'
 import { formatCount, parseIndex, plural } from '../format.js'
 import { ChangeDialog, type Plan } from './change-dialog.jsx'
 
@@ -20,7 +20,7 @@ export function SeekDialog({ name, initial, writerState, onSeek, onClose }: Seek
     const { formerIndex, nextIndex, warnings } = effect
     return {
       summary: [describeSeek(effect, 'planned'), ...warnings].join(' '),
-      apply: () => request<SeekEffect>('POST', 'seek', { consumer: name, to, formerIndex, nextIndex }).then(onSeek),
+      apply: () => change<SeekEffect>('seek', { consumer: name, to, formerIndex, nextIndex }).then(onSeek),
     }
   }
   return (

@@ -1,4 +1,5 @@
 import { useEffect, useState } from 'preact/hooks'
+import { withReader } from '../../src/extensions/admin/held-space.js'
 import type { HoldReport } from '../../src/log/hold-advice.js'
 import { errorMessage, get } from '../api.js'
 import type { State } from '../types.js'
@@ -26,5 +27,5 @@ export function useHolds({ generation, firstIndex, writer, consumers = [] }: Sta
       clearTimeout(timer)
     }
   }, [generation, isRunning || firstIndex, readers, reloads])
-  return { ...result, reload }
+  return { error: result.error, holds: result.holds?.map(hold => withReader(hold, consumers)), reload }
 }

@@ -1,43 +1,40 @@
 // What `info` learns from the disk of a log, and not from its writer's report.
 
+import type { WriterReport } from '../codec/metadata/health-block.js'
 import type { Problem } from '../core/types/reports.js'
 import { needsRepair } from '../extensions/admin/findings.js'
+import { keepsLogFull, withReader } from '../extensions/admin/held-space.js'
 import type { WalInspection } from '../extensions/admin/inspect.js'
-import { FULL_BELOW_BYTES } from '../extensions/admin/outside-health.js'
+import { spaceProblems } from '../extensions/admin/outside-health.js'
 import { absolutePath } from '../file-system/absolute-path.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { examineLog } from '../integrity/examine.js'
 import type { HoldReport } from '../log/hold-advice.js'
+import { isGone } from '../segments/follower/writer-info.js'
 import { bytesText } from '../util/byte-size.js'
+import { knownConsumers } from './consumers.js'
 import type { StoredLog } from './stored-log.js'
 import { plural } from './text.js'
 
-/** Returns `known`, and what would make a start of the writer fail. It names the reader that holds a full disk. */
+/** Returns `known`, and what would make a start of the writer fail. It names the reader that keeps the log full. */
 export async function withDirectoryProblems(
   stored: StoredLog,
   log: WalInspection,
+  report: WriterReport | undefined,
   known: readonly Problem[],
 ): Promise<Problem[]> {
   const directory = stored.location
-  // A writer that reports knows better whether its writes fit.
-  const isWriting = log.writer.state !== 'closed' && !known.some(({ kind }) => CANNOT_WRITE.includes(kind))
   const problems = [
     ...known,
-    ...(isWriting ? [] : await fullDiskProblems(directory)),
+    ...(await spaceProblems({ ...log, fs: nodeFileSystem, directory }, report, known)),
     ...(log.writer.state === 'crashed' ? await recoveryProblems(directory, log) : []),
   ]
-  const lacksSpace = ({ kind }: Problem) => LACKS_SPACE.includes(kind)
-  const holds = problems.some(lacksSpace) ? await stored.holds!() : []
-  return problems.map(problem => (lacksSpace(problem) ? withHold(problem, log, holds) : problem))
-}
-
-const CANNOT_WRITE: readonly Problem['kind'][] = ['crashed', 'silent', 'failed']
-const LACKS_SPACE: readonly Problem['kind'][] = ['disk-full', 'paused']
-
-async function fullDiskProblems(directory: string): Promise<Problem[]> {
-  const freeBytes = (await nodeFileSystem.freeBytes?.(directory)) ?? Infinity
-  if (freeBytes >= FULL_BELOW_BYTES) return []
-  return [{ kind: 'disk-full', message: `The disk has only ${bytesText(freeBytes)} free.` }]
+  // A running writer names the holds at its limit itself.
+  const needsHold = ({ kind }: Problem) =>
+    kind === 'disk-full' || kind === 'paused' || (kind === 'max-bytes' && isGone(log.writer))
+  const readers = knownConsumers(log, report)
+  const holds = problems.some(needsHold) ? (await stored.holds!()).map(hold => withReader(hold, readers)) : []
+  return problems.map(problem => (needsHold(problem) ? withHold(problem, log, holds) : problem))
 }
 
 /** Recovery reads the newest segment, and refuses to discard durable entries. */
@@ -48,14 +45,10 @@ async function recoveryProblems(directory: string, { segments }: WalInspection):
   return report.findings.filter(needsRepair).map(({ message }) => ({ kind: 'corrupt', message }))
 }
 
-/** Retention and `trim` delete whole segments, oldest first, so the slowest reader of that one holds all the space. */
 function withHold(problem: Problem, { segments, lastIndex }: WalInspection, holds: readonly HoldReport[]): Problem {
   const [oldest] = segments
-  // Between two saves, the hold of a view lags on purpose. An event store is no reader that could catch up.
-  const slowest = holds.find(({ kind }) => kind !== 'event-store' && (oldest?.sealed || kind !== 'view'))
-  if (oldest === undefined || slowest === undefined || slowest.from > oldest.lastIndex) return problem
-  // Another program has filled the disk of a log that is this small.
-  if (!oldest.sealed && oldest.bytes < FULL_BELOW_BYTES) return problem
+  const slowest = holds.find(hold => keepsLogFull(hold, oldest, problem.kind === 'max-bytes' ? 'limit' : 'disk'))
+  if (oldest === undefined || slowest === undefined) return problem
 
   const { name, label, from, step } = slowest
   const entries = plural(lastIndex - Math.max(from, oldest.firstIndex) + 1, 'entry', 'entries')

@@ -27,6 +27,8 @@ export class InspectSource {
   #manifest: FileHandle | undefined
   #retryAt = 0
   #checking: Promise<Log> | undefined
+  /** A change opens the log as a writer, which the page must not take for the service. */
+  #changing: Promise<unknown> | undefined
 
   constructor(stored: StoredLog) {
     this.#stored = stored
@@ -47,6 +49,7 @@ export class InspectSource {
   }
 
   async #check(): Promise<Log> {
+    await whenAllSettled([this.#changing])
     const known = this.#log
     const isReplaced = await this.#isReplaced()
     if (known !== undefined && !isReplaced && !this.#needsRetry(known)) return known
@@ -82,7 +85,11 @@ export class InspectSource {
     const reader = await stored.follow(encodingNamed(await stored.encodingName()))
     return {
       ...inspectedLog(reader, stored.askWriter?.bind(stored, reader)),
-      change: async use => withClosing(await stored.openForCheckpoints(), use),
+      change: use => {
+        const changing = stored.openForCheckpoints().then(wal => withClosing(wal, use))
+        this.#changing = changing
+        return changing
+      },
       trim: this.#directory === undefined ? undefined : options => trimWal(stored.location, options),
     }
   }

@@ -120,7 +120,7 @@ async function readIfIntact(fs: FileSystem, path: string): Promise<SnapshotMetad
 }
 
 /** Reads the segments and the holds of a log without opening it. */
-export async function readStoredLog(fs: FileSystem, directory: string, manifest: Manifest) {
+export async function readStoredLog(fs: FileSystem, directory: string, manifest: Manifest, deleter: Deleter = 'trim') {
   const format = createFormat(manifest.format, manifest.logId)
   const chain = buildChain(await readSegmentFiles(fs, directory, format, await readCatalog(fs, directory)), manifest)
   // A consumer also needs the entries that replaced those it had read. The manifest has only the recent epochs, but each
@@ -133,12 +133,12 @@ export async function readStoredLog(fs: FileSystem, directory: string, manifest:
   const log = { ...manifest, epochs, firstIndex: chain.firstIndex, lastIndex }
   const stored = new DirectoryHolds({ fs, clock: systemClock, directory, log, isWriter: false })
   const holds = new Holds({ log, stored })
-  await holds.refresh('trim')
+  await holds.refresh(deleter)
   return { chain, holds }
 }
 
 /** Who holds the entries of the log in `directory`, whether or not it has a writer. Takes no lock. */
-export async function readHolds(fs: FileSystem, directory: string): Promise<HoldReport[]> {
-  const { holds } = await readStoredLog(fs, directory, await readManifest(fs, directory))
-  return reportHolds(holds.list('trim'))
+export async function readHolds(fs: FileSystem, directory: string, deleter: Deleter = 'trim'): Promise<HoldReport[]> {
+  const { holds } = await readStoredLog(fs, directory, await readManifest(fs, directory), deleter)
+  return reportHolds(holds.list(deleter))
 }

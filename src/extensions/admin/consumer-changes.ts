@@ -1,6 +1,7 @@
 // The changes that the CLI and the inspector make to a consumer, and the rules of the runbook that limit them.
 
 import { type RunFailure, summarizeError } from '../../checkpoints/status.js'
+import { findUnfinished } from '../../consumers/concurrent/unfinished.js'
 import type { ConsumerPosition } from '../../core/backend/checkpoint-store.js'
 import { WalError } from '../../core/errors.js'
 import { viewOfHold } from '../../core/hold-kind.js'
@@ -8,7 +9,7 @@ import { internalsOf } from '../../core/internals.js'
 import type { ConsumerInfo } from '../../core/types/consumers.js'
 import type { WalBase } from '../../core/types/log.js'
 import { STUCK_VIEW, viewAdviceForFiles } from '../../core/view-advice.js'
-import { withClosing } from '../../util/promises.js'
+import { orUndefined, withClosing } from '../../util/promises.js'
 import { CONSUMER_RECOVERY, consumerReport, type InspectedConsumer } from './consumer-report.js'
 
 const STOPPED_CONSUMER = 'walrus-wal/docs/operations/runbook.md#a-consumer-has-stopped'
@@ -103,11 +104,33 @@ function assertUnchanged(name: string, shown: Move, now: Move): void {
   throw new WalError('WAL_MISMATCH', `The summary is out of date, so nothing was changed. ${change}`)
 }
 
+/** The entries after a consumer's checkpoint. */
+export interface Backlog {
+  firstIndex: number
+  lastIndex: number
+  /** How many of them it has processed all the same. With `concurrency`, other keys go on past a failing entry. */
+  finished: number
+}
+
+export async function backlogOf(reader: WalBase<unknown>, name: string): Promise<Backlog> {
+  const { log, consumers } = internalsOf(reader)!
+  const stored = (await consumers.storedPositions()).find(position => position.name === name)
+  const firstIndex = Math.max((stored?.index ?? 0) + 1, reader.firstIndex)
+  const range = { firstIndex, lastIndex: reader.committedIndex }
+
+  const hint = stored?.position?.hint
+  const keys = hint && (await orUndefined(findUnfinished(hint, { log, filters: {}, mayContinue: () => true })))
+  if (hint === undefined || keys === undefined) return { ...range, finished: 0 }
+  const read = Math.max(0, Math.min(hint.position.index, range.lastIndex) - firstIndex + 1)
+  const unfinished = keys.flatMap(({ indexes }) => indexes).filter(index => index >= firstIndex)
+  return { ...range, finished: read - unfinished.length }
+}
+
 /** Makes the consumer's next run pass the entries of its failed call one at a time. It skips nothing. */
 export async function isolateFailure(wal: WalBase<unknown>, consumer: InspectedConsumer): Promise<void> {
   assertCanIsolate(consumer)
   const { name, state, error, failedIndex: index, lastFailedIndex: lastIndex, since = 0 } = consumer
-  // After a crash, only the last report has the error of a retry, and opening the log has replaced that report.
+  // After a crash, only the last report has the error of a retry, and the next start replaces that report.
   const failure: RunFailure = {
     error: summarizeError(error),
     index,

@@ -9,6 +9,7 @@ import type { ConsumerInfo, RetryingKey } from '../../core/types/consumers.js'
 import type { WalBase } from '../../core/types/log.js'
 import type { WriterInfo } from '../../core/types/reports.js'
 import { VIEW_RECOVERY } from '../../core/view-advice.js'
+import { isGone } from '../../segments/follower/writer-info.js'
 import { systemClock } from '../../util/clock.js'
 import { orUndefined } from '../../util/promises.js'
 import { timestampAfter } from './stored-entries.js'
@@ -45,7 +46,7 @@ export function externalConsumer(
   { firstIndex, lastIndex }: { firstIndex: number; lastIndex: number },
 ): InspectedConsumer {
   // A running writer's checkpoint and index range are read at different times, so they cannot be compared.
-  if (writer.state !== 'closed' && writer.state !== 'crashed')
+  if (!isGone(writer))
     return consumer.state === 'stopped' ? consumer : { ...consumer, state: 'unknown', active: undefined }
   // A shipper resumes from its archive, so its checkpoint need not be within the log.
   if (reportedKind(consumer) === 'shipper') return consumer
@@ -117,7 +118,7 @@ export function withLastRetries(
   writer: WriterInfo,
   lastReport: WriterReport | undefined,
 ): InspectedConsumer[] {
-  if (writer.state !== 'crashed') return consumers
+  if (!isGone(writer)) return consumers
   const reports = new Map(lastReport?.consumers.map(reported => [reported.name, reported]))
   return consumers.map(consumer => {
     const { state, error, failedIndex = 0, lastFailedIndex, since } = reports.get(consumer.name) ?? {}

@@ -1,3 +1,4 @@
+import { WalError } from '../../core/errors.js'
 import type { WalBase } from '../../core/types/log.js'
 import type { InspectedConsumer } from '../admin/consumer-report.js'
 import { HttpError } from './http.js'
@@ -26,7 +27,7 @@ export async function assertCanChange({ log, options }: ChangeConfig): Promise<v
   if (reason !== undefined) throw new HttpError(403, reason)
   const needsLock = !log.isWriter && log.fs !== undefined
   if (needsLock && ['open', 'paused', 'failed'].includes((await log.writer()).state))
-    throw new HttpError(409, STOP_THE_SERVICE)
+    throw new WalError('WAL_LOCKED', STOP_THE_SERVICE)
 }
 
 export async function consumerToChange(config: ChangeConfig, name: string | null): Promise<InspectedConsumer> {
@@ -48,6 +49,6 @@ export async function changeConsumer<Result>(
 /** The service can have started since the check, or run on another machine. */
 export function explainLock<Result>(changing: Promise<Result>): Promise<Result> {
   return changing.catch(error => {
-    throw error?.code === 'WAL_LOCKED' ? new HttpError(409, STOP_THE_SERVICE) : error
+    throw error?.code === 'WAL_LOCKED' ? new WalError('WAL_LOCKED', STOP_THE_SERVICE) : error
   })
 }

@@ -2,19 +2,13 @@
 
 import { holdKind } from '../../core/hold-kind.js'
 import { internalsOf } from '../../core/internals.js'
-import type { WalBase } from '../../core/types/log.js'
 import { readHolds } from '../../file-log/stored-holds.js'
 import { type HoldReport, reportHolds } from '../../log/hold-advice.js'
+import { type Backlog, backlogOf } from '../admin/consumer-changes.js'
 import type { TrimOptions, TrimReport } from '../admin/trim.js'
 import { assertCanChange, type ChangeConfig, explainLock } from './changes.js'
 import { HttpError } from './http.js'
 import type { InspectedLog } from './source.js'
-
-/** The entries that a consumer has not processed. */
-export interface Backlog {
-  firstIndex: number
-  lastIndex: number
-}
 
 const OUT_OF_DATE = 'The summary is out of date, so nothing was changed.'
 
@@ -46,11 +40,6 @@ export async function deleteConsumer(config: ChangeConfig, name: string, shownIn
       await wal.deleteConsumer(name)
     }),
   )
-}
-
-async function backlogOf(wal: WalBase<unknown>, name: string): Promise<Backlog> {
-  const stored = (await internalsOf(wal)!.consumers.storedPositions()).find(position => position.name === name)
-  return { firstIndex: Math.max((stored?.index ?? 0) + 1, wal.firstIndex), lastIndex: wal.committedIndex }
 }
 
 export function previewTrim(config: ChangeConfig, keepBytes: number): Promise<TrimReport> {

@@ -104,6 +104,7 @@ function scanParams(query: URLSearchParams, defaultLimit: number) {
     filter: query.get('filter') ?? '',
     search: query.get('search') ?? '',
     key: query.get('key') ?? '',
+    deletion: numberParam(query, 'deletion', 0),
   }
 }
 

@@ -15,6 +15,14 @@ export function keyText(key: string): string {
   return text === text.trim() ? text : `"${text}"`
 }
 
+/** Shows the letters that a writer of JSON has escaped. The result is JSON with the same value. */
+export function readableJson(text: string): string {
+  // The second alternative passes over an escaped backslash.
+  return text.replace(/((?:\\u[\da-fA-F]{4})+)|\\./g, (match, run) =>
+    run === undefined ? match : JSON.stringify(JSON.parse(`"${run}"`)).slice(1, -1),
+  )
+}
+
 /** A column shows a JSON string without its escapes. */
 export function withoutJsonEscapes(text: string): string {
   return text.replace(JSON_ESCAPE, sequence => JSON.parse(`"${sequence}"`))

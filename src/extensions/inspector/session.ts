@@ -1,7 +1,6 @@
 import { systemClock } from '../../util/clock.js'
 import { CompressedSizes } from './compressed-sizes.js'
 import { Epochs } from './epochs.js'
-import { Fullness } from './fullness.js'
 import type { InspectorOptions } from './options.js'
 import { Sampler } from './sampler.js'
 import type { InspectedLog } from './source.js'
@@ -32,7 +31,6 @@ export function startSession(log: InspectedLog | UnreadableLog, options: Inspect
       verifyOptions => reader.verify(verifyOptions),
       () => reader.committedIndex,
     ),
-    fullness: new Fullness(log),
     epochs: new Epochs(reader.directory),
     compressedSizes: new CompressedSizes(),
   }

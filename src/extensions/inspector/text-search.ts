@@ -1,9 +1,11 @@
 import type { Entry } from '../../core/types/entries.js'
 import { type PayloadEncoding, payloadText } from '../admin/payload.js'
-import { keyText, rowText, withoutJsonEscapes } from './row-text.js'
+import { keyText, readableJson, rowText, withoutJsonEscapes } from './row-text.js'
 
 /** Accents, and what has no width. The marks of other blocks are kept, because they are vowels or change the letter. */
 const IGNORED = /[\u0300-\u036f]|\p{Default_Ignorable_Code_Point}/gu
+const OTHER_LATIN = /[^\P{Script=Latin}a-zA-Z]/gu
+const baseLetters = new Map<string, string>()
 
 /** Finds a text in what a row can show: the key, the headers, and the payload as it is stored, in a column or in hex. */
 export function textSearch(search: string, encoding: PayloadEncoding): (entry: Entry<Buffer>) => boolean {
@@ -18,13 +20,23 @@ export function textSearch(search: string, encoding: PayloadEncoding): (entry: E
     if (entry.headers !== undefined && Object.values(entry.headers).some(isIn)) return true
     const text = payloadText(entry, encoding)?.text
     if (text === undefined) return hasBytes(entry.data, digits) || isIn(entry.data.toString())
-    return isIn(text) || (text.includes('\\') && isIn(withoutJsonEscapes(text)))
+    return isIn(text) || (text.includes('\\') && (isIn(withoutJsonEscapes(text)) || isIn(readableJson(text))))
   }
 }
 
 /** Ends in upper case, because the lower case of a sigma depends on its place in the word. */
 function fold(text: string): string {
-  return text.normalize('NFKD').replace(IGNORED, '').toLowerCase().toUpperCase().normalize('NFC')
+  const plain = text.normalize('NFKD').replace(IGNORED, '').replace(OTHER_LATIN, baseLetter)
+  return plain.toLowerCase().toUpperCase().normalize('NFC')
+}
+
+/** Unicode does not decompose a letter with a stroke, such as ł or ø, but it sorts one with its base letter. */
+function baseLetter(letter: string): string {
+  if (!baseLetters.has(letter)) {
+    const { compare } = new Intl.Collator('en', { sensitivity: 'base' })
+    baseLetters.set(letter, [...'abcdefghijklmnopqrstuvwxyz'].find(base => compare(base, letter) === 0) ?? letter)
+  }
+  return baseLetters.get(letter)!
 }
 
 /** A match must start at the first digit of a byte. */

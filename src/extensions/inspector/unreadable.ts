@@ -60,7 +60,7 @@ async function segmentFiles({ log: { fs, directory }, verification }: Unreadable
     const next = segments[position + 1]
     const end = next?.id === id + 1 && { lastIndex: next.firstIndex - 1, entries: next.firstIndex - firstIndex }
     const bytes = (await fs.stat(path))?.size ?? 0
-    const findings = verification.kindsIn(path)
+    const findings = verification.kindsIn({ path, firstIndex })
     reports.push({ id, path, firstIndex, ...end, bytes, sealed: next !== undefined, findings })
   }
   return reports

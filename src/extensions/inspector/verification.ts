@@ -1,4 +1,4 @@
-import type { Finding, Progress, VerifyOptions, VerifyReport } from '../../core/types/reports.js'
+import type { Finding, Progress, SegmentInfo, VerifyOptions, VerifyReport } from '../../core/types/reports.js'
 import { systemClock } from '../../util/clock.js'
 import { verdict } from '../admin/findings.js'
 
@@ -31,9 +31,11 @@ export class Verification {
     return { ...this.#state, verdict: this.findings.length > 0 ? verdict(this.findings, directory) : undefined }
   }
 
-  /** The kinds of the findings in a file. */
-  kindsIn(path: string): string[] {
-    return [...new Set(this.findings.filter(({ segment }) => segment === path).map(({ kind }) => kind))]
+  /** The kinds of the findings in a file. That of a missing segment names an intact neighbor, which does not count. */
+  kindsIn({ path, firstIndex }: Pick<SegmentInfo, 'path' | 'firstIndex'>): string[] {
+    const isOwn = (finding: Finding) =>
+      finding.segment === path && (finding.kind !== 'missing' || finding.firstIndex === firstIndex)
+    return [...new Set(this.findings.filter(isOwn).map(({ kind }) => kind))]
   }
 
   /** Does nothing while one is running. */

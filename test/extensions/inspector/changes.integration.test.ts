@@ -62,8 +62,39 @@ it('gives advice that works in an embedded page', async () => {
   await ended
   await inspect(wal, 'consumers', false)
   await expectText('read-only').toContain('allowChanges: true')
+  await expectText('error-mailer').toContain('in one call')
+  expect(await page.locator('main').innerText()).not.toMatch(/--allow-changes|the service|press/)
+  await inspect(wal, 'consumers')
   await expectText('error-mailer').toContain('run the consumer again')
-  expect(await page.locator('main').innerText()).not.toMatch(/--allow-changes|the service/)
+})
+
+it('keeps the refusal of a stale confirmation when the writer closes', async () => {
+  const directory = await closedLog()
+  await moveMailer(directory, 130)
+  await inspectFromOutside(directory)
+  await previewSeek('140')
+  await moveMailer(directory, 10)
+  await click('Confirm seek')
+  await expectText(page.getByRole('dialog')).toContain('nothing was changed')
+
+  const wal = await openWal(directory, { encoding: { ...text(), name: 'json' } })
+  await expectText('writer')
+    .toContain('open')
+    .finally(() => wal.close())
+  await expectText('writer').toContain('closed')
+  await page.waitForResponse(/api\/state/)
+  expect(await page.getByRole('dialog').innerText()).toContain('nothing was changed')
+})
+
+it('says that a change may have been applied if its answer is lost', async () => {
+  const directory = await closedLog()
+  await moveMailer(directory, 130)
+  await inspectFromOutside(directory)
+  await previewSeek('140')
+  await page.route(/api\/seek/, route => route.fetch().then(() => route.abort()))
+  await click('Confirm seek')
+  await expectText(page.locator('[data-label=Checkpoint]')).toBe('139')
+  await expectText(page.getByRole('dialog')).toContain('may have been applied')
 })
 
 it('gives a consumer with concurrency a next step, while it runs and afterwards', async () => {

@@ -1,5 +1,5 @@
 import { cpSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
-import { it, onTestFinished } from 'vitest'
+import { expect, it, onTestFinished } from 'vitest'
 import { repairWal } from '../../../src/extensions/admin/index.js'
 import { followWal, openWal, text } from '../../../src/index.js'
 import { scratch } from '../../helpers/inspector.js'
@@ -45,6 +45,16 @@ it('starts despite a damaged header, names the segment and the next step, and no
   writeFileSync(path, intact)
   await openView('entries')
   await expectText(row(300)).toContain('Ann')
+})
+
+it('does not call the neighbor of a missing segment damaged', async () => {
+  const { directory, path } = await damagedLog(() => 40)
+  rmSync(path)
+  await inspectFromOutside(directory, 'verify')
+  await expectText('verification').toContain('missing')
+  expect(await page.getByRole('link', { name: 'Show the damaged segment' }).count()).toBe(0)
+  await openView('segments')
+  await expectText('Integrity').not.toContain('missing')
 })
 
 it('opens Segments on the damaged one, and verifies the repaired log after the swap', async () => {

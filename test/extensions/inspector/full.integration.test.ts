@@ -60,7 +60,7 @@ it('frees a capped log whose service has closed it, one hold after the other', a
   await inspectFromOutside(directory, 'disk')
   await expectText('forecast').toContain('The log is full.')
   await wal.close()
-  await expectText('forecast').toContain('was full when its service stopped')
+  await expectText('forecast').toContain('was at retention.maxBytes when its service stopped')
   await expectText('health').toBe('Unhealthy')
   await expectText('next-step').toContain("held by consumer 'audit' and consumer 'mailer'")
   await openView('consumers')
@@ -68,11 +68,11 @@ it('frees a capped log whose service has closed it, one hold after the other', a
 
   await openView('disk')
   await confirm('Delete audit', /^audit will be deleted with \d+ entries unprocessed. It then no longer holds/)
+  await inspectFromOutside(directory, 'disk')
   await expectText('next-step').toContain("held by consumer 'mailer', so")
   await confirm('Delete mailer', 'the entries from 2 on, including any that are appended after this summary')
-  await expectText('next-step').toContain('Start the service')
-  await expectRoom(directory, capped([]))
   await expectText('health').toBe('No problem recorded')
+  await expectRoom(directory, capped([]))
 })
 
 it.each([
@@ -91,7 +91,7 @@ it.each([
   expect(errors.join('')).toContain('WAL_NO_SPACE')
 
   await inspectFromOutside(directory, 'overview')
-  await expectText(page.getByRole('alert').first()).toContain('was full when its service stopped')
+  await expectText(page.getByRole('alert').first()).toContain('exited without closing')
   await page.getByRole('link', { name: 'Show what frees the log' }).click()
   await expectText('hold-audit').toContain('keeps the log full')
   await confirm('Delete audit', 'the entries from 1 on')
@@ -107,7 +107,7 @@ it('frees a disk that is really full', async () => {
   expect(statfsSync(disk.path).bavail).toBe(0)
 
   await inspectFromOutside(directory, 'disk')
-  await expectText('forecast').toContain('The disk is full')
+  await expectText('forecast').toContain('The disk has only')
   await expectText('next-step').toContain("held by consumer 'mailer'")
   await click('Delete old segments…')
   await click('Continue')

@@ -1,0 +1,33 @@
+// Says who holds the space of a log, for the CLI and the inspector. The page imports this, so it must not need Node.js.
+
+import type { SegmentInfo } from '../../core/types/reports.js'
+import type { HoldReport } from '../../log/hold-advice.js'
+import type { InspectedConsumer } from './consumer-report.js'
+
+/** A write that fails for lack of space is taken back, so a full disk can have some bytes free. */
+export const FULL_BELOW_BYTES = 1 << 20
+
+/** Retention and `trim` delete whole segments, oldest first, so the readers of that one hold all the space. */
+export function keepsLogFull(hold: HoldReport, oldest: SegmentInfo | undefined, cause: 'disk' | 'limit'): boolean {
+  if (oldest === undefined || hold.from > oldest.lastIndex) return false
+  if (cause === 'limit') return hold.pausesLog
+  // An event store is no reader that could catch up.
+  if (hold.kind === 'event-store') return false
+  // Between two saves, the hold of a view lags on purpose. Another program has filled the disk of a very small log.
+  return oldest.sealed || (hold.kind !== 'view' && oldest.bytes >= FULL_BELOW_BYTES)
+}
+
+type Reader = Pick<InspectedConsumer, 'name' | 'isProjection' | 'state' | 'lagEntries'>
+
+/** A hold knows only its kind. The reader's report tells whether it is a view, and whether it needs help. */
+export function withReader(hold: HoldReport, readers: readonly Reader[]): HoldReport {
+  const reader = readers.find(({ name }) => name === hold.name)
+  if (reader === undefined) return hold
+  return { ...hold, label: reader.isProjection ? `view '${hold.name}'` : hold.label, step: stepOf(reader, hold) }
+}
+
+function stepOf({ state, lagEntries }: Reader, { kind, step }: HoldReport): string {
+  if (state === 'stopped' || state === 'retrying') return 'Fix the cause of its error.'
+  if (lagEntries === 0) return 'It has processed every entry.'
+  return state === 'running' && kind === 'consumer' ? 'It is running, and releases entries as it processes them.' : step
+}

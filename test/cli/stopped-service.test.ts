@@ -1,0 +1,110 @@
+// What `info` says once the service has ended, and after each change that an operator makes then.
+import { cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { expect, it, onTestFinished, vi } from 'vitest'
+import { nodeFileSystem } from '../../src/file-system/node.js'
+import { readWriterReport } from '../../src/segments/follower/writer-info.js'
+import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
+import { openLog } from '../helpers/open-log.js'
+
+useWorkingDirectory()
+
+const { logger } = fakeLogger()
+const ENTRY = 'x'.repeat(10_000)
+const capped = { logger, segmentMaxBytes: 64 << 10, retention: { maxBytes: 512 << 10, holdForConsumers: ['a', 'b'] } }
+
+const info = async (log: string) => JSON.parse((await walrus(`info ${log} --json`)).out)
+const problems = async (log: string) => (await info(log)).health.problems
+
+async function change(command: string): Promise<void> {
+  expect(await walrus(command)).toMatchObject({ status: 0 })
+}
+
+async function fullLog() {
+  const wal = await openLog('log', capped)
+  await wal.append(ENTRY)
+  for (const name of ['a', 'b']) await wal.consumer(name).checkpoint(1)
+  while (wal.status === 'open') await Promise.race([wal.append(ENTRY).catch(() => undefined), paused(wal)])
+  return wal
+}
+
+function paused(wal: Awaited<ReturnType<typeof openLog>>) {
+  return new Promise(resolve => wal.setMaxListeners(0).once('pause', resolve))
+}
+
+it('calls a log full until the last reader has released its oldest segment', async () => {
+  await (await fullLog()).close()
+  expect(await problems('log')).toMatchObject([{ kind: 'max-bytes', name: 'a', since: expect.any(Number) }])
+  await change('consumers seek log a end')
+  expect(await problems('log')).toMatchObject([{ kind: 'max-bytes', name: 'b' }])
+  await change('consumers delete log b')
+  expect(await walrus('info log')).toMatchObject({ status: 0, out: expect.stringContaining('no problem now') })
+
+  await using wal = await openLog('log', { ...capped, retention: { ...capped.retention, holdForConsumers: ['a'] } })
+  await wal.append(ENTRY)
+})
+
+it('does not call a log full after a trim, although a reader holds what is now its oldest segment', async () => {
+  await (await fullLog()).close()
+  for (const name of ['a', 'b']) await change(`consumers seek log ${name} 30`)
+  await change('trim log --before 30')
+  expect(await problems('log')).toEqual([])
+})
+
+it('knows that a log is full if its writer is killed before the next periodic report', async () => {
+  const wal = await fullLog()
+  await expect.poll(() => readFileSync('log/watermark').includes('fullFrom')).toBe(true)
+  cpSync('log', 'crashed', { recursive: true })
+  await wal.close()
+  expect(await problems('crashed')).toMatchObject([{ kind: 'crashed' }, { kind: 'max-bytes' }])
+})
+
+it('still says crashed after a trim, also a minute later', async () => {
+  const wal = await openLog('log', { logger })
+  await wal.append('old')
+  await wal.rotate()
+  await wal.append('new')
+  await expect.poll(async () => (await info('log')).writer.state).toBe('open')
+  cpSync('log', 'crashed', { recursive: true })
+  await wal.close()
+  await change('trim crashed --before 2')
+
+  const later = Date.now() + 120_000
+  const clock = vi.spyOn(Date, 'now').mockReturnValue(later)
+  onTestFinished(() => clock.mockRestore())
+  const { writer, firstIndex, health } = await info('crashed')
+  expect({ writer, firstIndex }).toEqual({ writer: { state: 'crashed' }, firstIndex: 2 })
+  expect(health.problems).toMatchObject([{ kind: 'crashed', next: expect.not.stringContaining('kill') }])
+})
+
+it('does not take a live writer for crashed if it has no lock record, or no lock file', async () => {
+  const wal = await openLog('log', { logger })
+  onTestFinished(() => wal.close().catch(() => undefined))
+  await expect.poll(async () => (await info('log')).writer.state).toBe('open')
+  writeFileSync('log/lock', '')
+  expect((await info('log')).writer.state).not.toBe('crashed')
+  rmSync('log/lock')
+  expect((await info('log')).writer.state).toBe('unknown')
+})
+
+it('keeps the crash and the errors of other consumers after a seek, until a writer has opened the log', async () => {
+  const wal = await openLog('log', { logger })
+  await wal.appendBatch(['1', '2', '3'])
+  for (const name of ['a', 'b']) {
+    await wal.consumer(name).checkpoint(1)
+    void wal.consumer(name).run(() => Promise.reject(new Error(`${name} fails`)), { onError: 'retry' })
+  }
+  const reported = async () => (await readWriterReport(nodeFileSystem, 'log'))?.consumers.map(({ error }) => error)
+  await expect.poll(reported).toEqual(['a fails', 'b fails'])
+  cpSync('log', 'crashed', { recursive: true })
+  await wal.close()
+
+  await change('consumers seek crashed a end')
+  const { health, consumers } = await info('crashed')
+  expect(health.problems).toMatchObject([{ kind: 'crashed' }])
+  expect(consumers.map(({ error }: { error?: string }) => error)).toEqual([undefined, 'b fails'])
+
+  // An error can quote an entry, so what erases entries must not keep it.
+  await change('compact crashed')
+  expect(readFileSync('crashed/watermark').includes('fails')).toBe(false)
+})
