@@ -15,7 +15,6 @@ export async function checkIds(
   accepted: ReadonlyMap<number, ModelEntry>,
 ): Promise<void> {
   const bounds = () => `${wal.firstIndex} to ${wal.committedIndex}`
-  const isStored = ({ index }: ModelEntry) => index >= wal.firstIndex && index <= wal.committedIndex
   for (const id of ids) {
     const before = bounds()
     const found = await wal.version(id).catch(error => {
@@ -24,7 +23,9 @@ export async function checkIds(
     })
     if (found === undefined || bounds() !== before) continue
 
-    const expected = [...accepted.values()].findLast(entry => entry.key === id && isStored(entry))?.version ?? 0
+    // The oracle predicts no versions once a head truncation has failed.
+    const history = [...accepted.values()].filter(({ key, index }) => key === id && index <= wal.committedIndex)
+    const expected = history.some(({ index }) => index >= wal.firstIndex) ? history.length : 0
     if (found !== expected)
       throw new Violation(`a log that is ${wal.status} with ${before} has version ${found} of ${id}, not ${expected}`)
   }
