@@ -50,15 +50,6 @@ export class RetentionWarnings {
     }
   }
 
-  /** Warns of each consumer that keeps `expired` segments and was never opened, unless warn() has done so. */
-  warnOfUnopened(expired: readonly Segment[]): void {
-    for (const hold of this.#readers()) {
-      if ((hold.kind !== 'consumer' && hold.kind !== 'view') || hold.wasOpened?.()) continue
-      const heldBytes = this.bytesFrom(expired, hold.heldFrom() ?? Infinity)
-      if (heldBytes > 0) this.#host.reports.heldAtClose(hold.name, heldBytes, !!this.#reportedBytes.get(hold))
-    }
-  }
-
   /** A hold that loads its checkpoint on first use replaces itself, so each is asked before the list is made. */
   #readers(): RetentionHold[] {
     const { holds } = this.#host

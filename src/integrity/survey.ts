@@ -53,10 +53,10 @@ export async function surveyLog(fs: FileSystem, directory: string): Promise<Surv
   const findings: Finding[] = []
   const stored = await readStoredManifest(fs, directory, findings)
   const watermark = stored && (await readWatermark(fs, directory, stored.logId))
-  const catalog = await readCatalog(fs, directory).catch(async error => {
-    throw isMissing(error) ? await noLog(fs, directory) : ioError('listing', directory, error)
+  const catalog = await readCatalog(fs, directory).catch(error => {
+    throw isMissing(error) ? noLog(directory) : ioError('listing', directory, error)
   })
-  if (stored === undefined && catalog.segments.length === 0 && findings.length === 0) throw await noLog(fs, directory)
+  if (stored === undefined && catalog.segments.length === 0 && findings.length === 0) throw noLog(directory)
   if (!catalog.hasManifest) {
     const message = `${directory}/${MANIFEST_NAME} is missing. ${MOVE_BACK} The index range was inferred from the segments.`
     findings.push({ kind: 'manifest', message })
@@ -99,8 +99,8 @@ async function readStoredManifest(
   findings: Finding[],
 ): Promise<Manifest | undefined> {
   const path = `${directory}/${MANIFEST_NAME}`
-  const found = await TwoSlotFile.inspect(fs, path, MANIFEST_MAGIC).catch(async error => {
-    throw isMissing(error) ? await noLog(fs, directory) : ioError('reading', path, error)
+  const found = await TwoSlotFile.inspect(fs, path, MANIFEST_MAGIC).catch(error => {
+    throw isMissing(error) ? noLog(directory) : ioError('reading', path, error)
   })
   if (found.kind === 'unsupported') interpretManifest(path, found)
   const manifest = found.kind === 'ok' ? decodeManifest(Buffer.from(found.payload)) : undefined

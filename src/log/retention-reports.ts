@@ -9,8 +9,6 @@ import { isRunning } from './holds.js'
 /** A hold counts as advancing for this long after it has moved. A paused log looks at it at least every 5 s. */
 const ADVANCING_MS = 10_000
 
-const DELAYED = 'retention is delayed by a lagging consumer'
-
 type ReportedHold = Pick<RetentionHold, 'name' | 'kind' | 'isRunning' | 'onHeld'>
 
 /** The warnings and events of retention, for every backend. */
@@ -77,12 +75,6 @@ export class RetentionReports {
     if (this.#unwarned.has(hold.name) && !this.#isRoutine(hold)) this.#logHeld(hold, heldBytes, maxBytes, onlyPauses)
   }
 
-  /** For a consumer that keeps expired entries of a closing log. `isReported` says that held() has been called for it. */
-  heldAtClose(consumer: string, heldBytes: number, isReported: boolean): void {
-    if (!isReported || this.#unwarned.has(consumer))
-      this.#logger.warn({ ...this.#logFields, consumer, heldBytes }, DELAYED)
-  }
-
   /** A consumer that is neither running nor listed is probably retired, so it gets no time for its first advance. */
   isExpected(hold: ReportedHold): boolean {
     return isRunning(hold) || isListed(this.#options, viewOfHold(hold.name) ?? hold.name)
@@ -107,7 +99,7 @@ export class RetentionReports {
     else this.#unwarned.delete(hold.name)
     if (isLarge)
       logger[isQuiet ? 'debug' : 'warn'](fields, 'a lagging consumer holds half of the available space or more')
-    else logger[isQuiet ? 'info' : 'warn'](fields, DELAYED)
+    else logger[isQuiet ? 'info' : 'warn'](fields, 'retention is delayed by a lagging consumer')
   }
 
   /** Reports deleted entries that `holds` still needed. Does nothing for an empty range. */

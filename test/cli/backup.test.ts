@@ -21,16 +21,15 @@ it.each([{}, { lock }])('backs up and restores a log without disturbing its writ
   ])
 })
 
-it('names the logs one level down if it gets the folder that has them', async () => {
-  for (const name of ['orders', 'dead', 'unfinished.tmp']) await (await openWal(`data/${name}`)).close()
+it('refuses a folder that only has logs one level down', async () => {
+  for (const name of ['orders', 'dead']) await (await openWal(`data/${name}`)).close()
 
-  const message = expect.stringContaining('These subdirectories hold logs: dead, orders. ')
+  const message = expect.stringContaining('There is no log in')
   for (const command of ['verify data', 'restore data restored'])
     expect(await walrus(command)).toMatchObject({ status: 1, err: message })
   await expect(verifyWal('data')).rejects.toMatchObject({ code: 'WAL_NOT_FOUND', message })
   await expect(backupWal('data', 'restored')).rejects.toMatchObject({ code: 'WAL_NOT_FOUND', message })
   expect(existsSync('restored')).toBe(false)
-  expect((await walrus('verify missing')).err).not.toContain('subdirectories')
 })
 
 it.each(['append log', 'trim log --before 1', 'repair log --yes', 'copy log copy', 'consumers reset log view'])(

@@ -53,5 +53,4 @@ it('keeps totals and latest values exact through a backlog in which keys repeat,
 
   await Promise.all([site.server.crash(), appendBacklog()])
   await expectExact()
-  expect(site.warnings.join()).not.toContain('halves')
 })

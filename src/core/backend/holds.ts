@@ -46,8 +46,6 @@ export interface RetentionHold {
   pendingFrom?(): number
   /** Whether its reader is at work in this process, so that it can be expected to advance. */
   isRunning?(): boolean
-  /** Whether the consumer has had a handle since the log was opened. Only affects logging. */
-  wasOpened?(): boolean
   /** Called when a write lacks space. Stores progress that has been made, so that the hold can advance. */
   flush?(): Promise<void> | void
   /** Makes a reader that lets entries collect take those up to `index` now. Resolves when it has, or has stopped. */

@@ -15,7 +15,6 @@ import { WalError } from '../../core/errors.js'
 import { withIoErrors } from '../../file-system/io-error.js'
 import { readFullySync } from '../../file-system/transfer.js'
 import { type SlotContent, TwoSlotFile } from '../../file-system/two-slot-file.js'
-import { orUndefined } from '../../util/promises.js'
 import { nextTurn } from '../../util/timers.js'
 import { type Catalog, classifyNames, MANIFEST_NAME, WATERMARK_NAME } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
@@ -40,25 +39,11 @@ export async function assertIsLog(fs: FileSystem, directory: string): Promise<vo
     const catalog = await withIoErrors('listing', directory, () => readCatalog(fs, directory))
     if (catalog.hasManifest || catalog.segments.length > 0) return
   }
-  throw await noLog(fs, directory)
+  throw noLog(directory)
 }
 
-/** Names the logs one level down, because a service's data directory is easily taken for its log. */
-export async function noLog(fs: FileSystem, directory: string): Promise<WalError> {
-  const inside = await logsInside(fs, directory)
-  const advice =
-    inside.length === 0 ? '' : ` These subdirectories hold logs: ${inside.join(', ')}. Pass each of them in turn.`
-  return new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.${advice}`)
-}
-
-/** Only for a message, so whatever cannot be read is left out. A name that ends in `.tmp` is an unfinished copy. */
-async function logsInside(fs: FileSystem, directory: string): Promise<string[]> {
-  const logs: string[] = []
-  for (const name of await fs.list(directory).catch(() => [])) {
-    const manifest = await orUndefined(fs.stat(`${directory}/${name}/${MANIFEST_NAME}`))
-    if (manifest !== undefined && !name.endsWith('.tmp')) logs.push(name)
-  }
-  return logs.sort()
+export function noLog(directory: string): WalError {
+  return new WalError('WAL_NOT_FOUND', `There is no log in ${directory}.`)
 }
 
 /** Throws WAL_CORRUPT (kind 'manifest') if the manifest is missing or invalid, or WAL_UNSUPPORTED_VERSION. */
