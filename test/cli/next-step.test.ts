@@ -150,7 +150,7 @@ describe('a crashed writer', () => {
     await leaveCrashed(wal)
     damage(`crashed/${segments('crashed').at(-1)}`, 'spoiled')
 
-    const first = { kind: 'crashed', next: expect.stringContaining('Fix the other problems first') }
+    const first = { kind: 'crashed', next: expect.stringContaining('Fix any other problem') }
     expect(await problems('crashed')).toMatchObject([first, sentTo('corrupt', 'a-segment-is-corrupt')])
     await expect(openLog('crashed', { logger })).rejects.toMatchObject({ code: 'WAL_CORRUPT' })
   })

@@ -228,7 +228,7 @@ it.each(['files', 'JetStream'])('tells a reader that is behind to keep its index
   const projecting = () => project(copy, 'server', { readPosition: () => position, apply: () => false })
   for (const call of [view(copy).run, view(copy).catchUp, projecting]) {
     const { message, index } = await walError(call(), 'WAL_TRUNCATED')
-    expect(message).toMatch(/is at entry 3 .* ends at 5.*Only if copyWal.. has copied entry 3 .* never/)
+    expect(message).toMatch(/is at entry 3 .* ends at 5.*#continue-in-a-copy-of-the-log/)
     expect([index, /archive|backup\.md/.test(message)]).toEqual([3, backend === 'files'])
   }
 
