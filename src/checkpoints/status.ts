@@ -5,7 +5,6 @@ import { describeError, isError, WalError } from '../core/errors.js'
 import { ifCopied, type Position } from '../core/position.js'
 import type { ConsumerInfo } from '../core/types/consumers.js'
 import { show } from '../core/validate.js'
-import { defineFields } from '../util/define-fields.js'
 
 /** `index` is given if the consumer is about to resume from that checkpoint. */
 export function foreignCheckpointError(location: string, index?: number): WalError {
@@ -61,7 +60,7 @@ export interface RunFailure extends StoredFailure {
 export function stoppedStatus({ error, since, index, lastIndex, wasRetrying, isolate }: RunFailure): ConsumerStatus {
   // The original stack is not stored, and one that points here would mislead.
   const { message, ...fields } = error
-  const revived = defineFields(new Error(message), fields)
+  const revived = Object.assign(new Error(message), fields)
   revived.stack = `${error.name}: ${message}`
   return {
     state: wasRetrying ? 'idle' : 'stopped',

@@ -7,7 +7,7 @@ import type { UnreadableLog } from '../extensions/inspector/unreadable.js'
 import { nodeFileSystem } from '../file-system/node.js'
 import { MANIFEST_NAME } from '../segments/model/name.js'
 import { systemClock } from '../util/clock.js'
-import { orUndefined, whenAllSettled, withClosing } from '../util/promises.js'
+import { orUndefined, withClosing } from '../util/promises.js'
 import { encodingNamed } from './open.js'
 import { isUrl } from './run.js'
 import type { StoredLog } from './stored-log.js'
@@ -44,12 +44,12 @@ export class InspectSource {
   }
 
   async close(): Promise<void> {
-    await whenAllSettled([this.#checking])
+    await Promise.allSettled([this.#checking])
     await this.#release()
   }
 
   async #check(): Promise<Log> {
-    await whenAllSettled([this.#changing])
+    await Promise.allSettled([this.#changing])
     const known = this.#log
     const isReplaced = await this.#isReplaced()
     if (known !== undefined && !isReplaced && !this.#needsRetry(known)) return known

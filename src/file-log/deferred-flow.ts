@@ -54,7 +54,6 @@ export function deferFlowing<Result>(
     return on.call(this, event, listener) as Readable
   }
 
-  // Reflect.set() does not throw if the application has frozen the prototype.
   Reflect.set(prototype, 'on', observedOn)
   try {
     const result = asTrigger(subscribe)

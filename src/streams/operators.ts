@@ -74,6 +74,5 @@ export function callBefore<T extends object>(target: T, method: keyof T, before:
     before()
     return original.apply(target, args)
   }
-  // An assignment would fail if the host has frozen the prototype of async generators.
   return Object.defineProperty(target, method, { value: wrapped, writable: true, configurable: true })
 }

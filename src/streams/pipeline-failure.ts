@@ -2,7 +2,6 @@
 
 import type { Writable } from 'node:stream'
 import { builtin } from '../util/builtins.js'
-import { defineFields } from '../util/define-fields.js'
 
 /**
  * Destroys a stream, and emits the error as soon as the calling code has returned. destroy() alone waits for the next tick
@@ -63,7 +62,7 @@ function isAwaited(stream: Writable): boolean {
 }
 
 export function namedError(name: string, code: string, message: string, options?: ErrorOptions): Error {
-  return defineFields(new Error(message, options), { name, code })
+  return Object.assign(new Error(message, options), { name, code })
 }
 
 /** Node's error for a stream that an AbortSignal destroyed. */

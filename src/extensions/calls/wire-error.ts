@@ -1,5 +1,4 @@
 import { isError, messageOf, WalError, type WalErrorCode } from '../../core/errors.js'
-import { defineFields } from '../../util/define-fields.js'
 import { isPlainObject } from '../../util/plain-object.js'
 import { jsonChange } from './json-change.js'
 
@@ -40,9 +39,10 @@ export function errorFromWire({ name, message, isWalError, stack, properties = {
     ? new WalError(properties['code'] as WalErrorCode, message, options)
     : new ErrorClass(message, options)
 
-  defineFields(error, properties)
+  // An assignment would run a setter, such as that of __proto__.
+  Object.defineProperties(error, Object.getOwnPropertyDescriptors(properties))
   error.message = message
-  if (error.name !== name) defineFields(error, { name })
+  if (error.name !== name) error.name = name
   // The stack of this process would only show the code that reads from the connection.
   if (stack !== undefined) error.stack = stack
   return error

@@ -1,5 +1,3 @@
-import { defineFields } from '../../../util/define-fields.js'
-
 /**
  * Object storage for an archive. Object names consist of `a-z`, `0-9`, `-` and `/` and have at most 64 characters.
  *
@@ -88,7 +86,7 @@ export class StoreError extends Error {
     const { cause, status, storeCode } = details
     super(message, cause === undefined ? undefined : { cause })
     Object.defineProperty(this, BRAND, { value: true })
-    defineFields(this, { name: 'StoreError' })
+    this.name = 'StoreError'
     this.kind = kind
     if (status !== undefined) this.status = status
     if (storeCode !== undefined) this.storeCode = storeCode
