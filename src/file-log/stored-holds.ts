@@ -1,5 +1,5 @@
 /* Reads the holds in the directory of a log, for its writer and for the tools that work without one. */
-import { listFiles } from '../checkpoints/checkpoint-directory.js'
+import { listFiles, listFilesSync } from '../checkpoints/checkpoint-directory.js'
 import { readCheckpoint } from '../checkpoints/checkpoint-file.js'
 import { markedHolds, unstartedHold, unstartedNames } from '../checkpoints/marks.js'
 import { isConsumerName } from '../checkpoints/name.js'
@@ -10,7 +10,6 @@ import type { RetentionHold } from '../core/backend/holds.js'
 import type { SnapshotMetadata } from '../core/backend/snapshot-medium.js'
 import { type Deleter, holdKind, stops, viewHoldName } from '../core/hold-kind.js'
 import { firstUnprocessed } from '../core/position.js'
-import { isMissing } from '../file-system/errno.js'
 import { withIoErrors } from '../file-system/io-error.js'
 import { type HoldReport, reportHolds } from '../log/hold-advice.js'
 import { fixedHold, Holds, type StoredHolds } from '../log/holds.js'
@@ -66,22 +65,14 @@ export class DirectoryHolds implements StoredHolds {
 
   /** Most logs have no snapshot store, so their truncateBefore() need not wait for anything before it is queued. */
   refreshSync(): boolean {
+    const { fs, directory } = this.#config
     try {
-      const files = this.#listSync(this.#consumers)
+      const files = listFilesSync(fs, this.#consumers)
       this.#readers = this.#readersAmong(files)
-      const folders = this.#listSync(`${this.#config.directory}/${SNAPSHOTS_NAME}`)
+      const folders = listFilesSync(fs, `${directory}/${SNAPSHOTS_NAME}`)
       return storesAmong(folders, files).length === 0 && this.#stores.holds.length === 0
     } catch {
       return false // refresh() reports the error.
-    }
-  }
-
-  #listSync(directory: string): string[] {
-    try {
-      return this.#config.fs.listSync!(directory)
-    } catch (error) {
-      if (isMissing(error)) return []
-      throw error
     }
   }
 

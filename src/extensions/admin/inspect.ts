@@ -107,7 +107,7 @@ async function inspect(fs: FileSystem, directory: string): Promise<WalInspection
   })
   const lastIndex = end?.lastIndex ?? firstIndex - 1
   const durableIndex = Math.min(lastIndex, Math.max(found?.durableIndex ?? 0, firstIndex - 1))
-  const consumers = await inspectConsumers(fs, `${directory}/${CONSUMERS_NAME}`, { firstIndex, lastIndex, segments })
+  const consumers = inspectConsumers(fs, `${directory}/${CONSUMERS_NAME}`, { firstIndex, lastIndex, segments })
   const inspection: WalInspection = {
     format: manifest.format,
     encoding: manifest.encoding,
