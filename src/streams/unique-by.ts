@@ -199,7 +199,8 @@ export class UniqueBy {
     if (latest.index === 0 && writtenKey !== key && writer.conditions.latest(writtenKey).index > 0)
       return this.#store({ ...candidate, key: writtenKey, entry: candidate.writtenEntry })
     if (latest.index === 0) return this.#appendNew(candidate)
-    if (matcher?.match(latest.index, key, payload)) return this.#repeat(latest.index)
+    // A correction never matches in place, and reading it would lose the place among the export's first versions.
+    if (latest.version === 1 && matcher?.match(latest.index, key, payload)) return this.#repeat(latest.index)
     return this.#compare(candidate, latest.index)
   }
 

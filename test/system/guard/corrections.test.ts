@@ -30,3 +30,12 @@ it('an export in its earlier order reads each stored row about once, although so
   expect(reads).toBeLessThan(CORRECTIONS / 4)
   expect(bytes).toBeLessThan(300 * ROWS)
 })
+
+it('a rerun reads only once more for each row that was corrected earlier', async () => {
+  const fs = new SimulatedFileSystem()
+  await importExport(fs, 1)
+  await importExport(fs, 2)
+  const { lastIndex, reads } = await importExport(fs, 2)
+  expect(lastIndex).toBe(ROWS + CORRECTIONS)
+  expect(reads).toBeLessThan(1.25 * CORRECTIONS)
+})
