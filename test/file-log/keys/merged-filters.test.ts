@@ -1,6 +1,8 @@
 import { expect, it, vi } from 'vitest'
+import { internalsOf } from '../../../src/core/internals.js'
 import type { Wal } from '../../../src/core/types/log.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import type { FollowLog } from '../../../src/file-log/follower.js'
 import { followWal, text } from '../../../src/index.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { directory, openLog } from '../../helpers/open-log.js'
@@ -12,12 +14,16 @@ useTuning({ probesPerMerge: 0, filterTierFactor: 2 })
 const filtersIn = (fs: SimulatedFileSystem) => fs.listSync(directory).filter(name => name.endsWith('.filter'))
 
 /** Entry n has the key `key-n`, and fills segment n. */
-async function writeSegments(fs: SimulatedFileSystem, count: number): Promise<void> {
-  await using wal = await openLog(fs)
+async function fillSegments(wal: Wal<string>, count: number): Promise<void> {
   for (let n = 1; n <= count; n++) {
     await wal.append('x', { key: `key-${n}` })
     await wal.rotate()
   }
+}
+
+async function writeSegments(fs: SimulatedFileSystem, count: number): Promise<void> {
+  await using wal = await openLog(fs)
+  await fillSegments(wal, count)
 }
 
 /** The key is below all others, so no ceiling answers for it. */
@@ -93,6 +99,33 @@ it('ignores a filter from after an erasure once the earlier files are restored',
   for (const [name, bytes] of backup) fs.place(`${directory}/${name}`, bytes)
   await using restored = await openLog(fs)
   expect(await restored.version('key-1')).toBe(1)
+})
+
+it('lets a running follower find the erased keys that a restore has brought back', async () => {
+  const fs = new SimulatedFileSystem()
+  {
+    // All in one epoch, so that the follower takes the restore for a truncation.
+    await using wal = await openLog(fs)
+    await fillSegments(wal, 4)
+    await wal.backup('/backup')
+    await wal.deleteKey('key-1', 'x')
+    await wal.compact()
+  }
+  for (const name of filtersIn(fs)) fs.remove(`${directory}/${name}`)
+  {
+    await using wal = await openLog(fs)
+    await lookUpUntil(wal, () => expect(filtersIn(fs)).toHaveLength(2))
+  }
+  await using follower = await followWal(directory, { fileSystem: fs, encoding: text(), pollIntervalMs: 2 ** 30 })
+  expect(await follower.version('a')).toBe(0)
+
+  for (const name of fs.listSync(directory)) if (/^\d/.test(name)) fs.remove(`${directory}/${name}`)
+  fs.remove(`${directory}/watermark`)
+  for (const name of fs.listSync('/backup')) fs.place(`${directory}/${name}`, fs.contents(`/backup/${name}`))
+  await using restored = await openLog(fs)
+  await restored.append('x', { key: 'key-5' })
+  await (internalsOf(follower)!.log as FollowLog<string>).refresh()
+  expect([await follower.version('key-5'), await follower.version('key-1')]).toEqual([1, 1])
 })
 
 it.each(['ENOSPC', 'EIO'] as const)('logs a warning and continues if writing a filter fails with %s', async error => {
