@@ -1,4 +1,6 @@
 import { checkName } from '../../consumers/arguments.js'
+import { WalError } from '../../core/errors.js'
+import type { Entry } from '../../core/types/entries.js'
 import type { ReadableWal } from '../../core/types/log.js'
 import { checkArgument, checkOptions, objectWith, rules } from '../../core/validate.js'
 import { keepView } from './keep-view.js'
@@ -47,7 +49,7 @@ export async function project<T>(wal: ReadableWal<T>, name: string, options: Pro
   checkArgument('project()', 'wal', wal, { ...objectWith('consumer'), must: 'be a log' })
   checkName('project()', name)
   checkOptions('project()', options, { ...projectRules(), handlesCorrections: rules.boolean })
-  const { readPosition, apply, handlesCorrections = false, ...others } = options
+  const { readPosition, apply, handlesCorrections = false, filter, ...others } = options
   const view: View<T> = {
     call: 'project()',
     hasUndo: handlesCorrections,
@@ -58,5 +60,19 @@ export async function project<T>(wal: ReadableWal<T>, name: string, options: Pro
       return apply.call(options, Object.assign(entries, { firstIndex, lastIndex, position, previousPosition }), context)
     },
   }
-  await keepView(consumerOptions => wal.consumer(name, consumerOptions), view, others)
+  await keepView(consumerOptions => wal.consumer(name, consumerOptions), view, {
+    ...others,
+    filter: filter && forBoth(filter),
+  })
+}
+
+/** `apply` gets a correction together with its record, so it could not take back only the one, or add only the other. */
+function forBoth<T>(filter: (entry: Entry<T>) => boolean): (entry: Entry<T>) => boolean {
+  return entry => {
+    const isAccepted = filter(entry)
+    const { index, replacesIndex } = entry
+    if (replacesIndex === undefined || !filter(entry.replaces!) === !isAccepted) return isAccepted
+    const message = `Entry ${index} replaces entry ${replacesIndex}, and the view's 'filter' accepts only one of them. Remove that option, and skip the same records where the view adds and subtracts them.`
+    throw new WalError('WAL_UNSUPPORTED', message, { index })
+  }
 }

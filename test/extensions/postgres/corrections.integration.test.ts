@@ -49,6 +49,17 @@ it('stops without undo, and then applies a chunk that has a record and its corre
   expect(site.errors.join()).not.toContain('unknown record')
 })
 
+it.each<[string, (cents: number) => boolean, number[]]>([
+  ['the record', cents => cents < 150, [7]],
+  ['the last correction', cents => cents > 250, [300]],
+  ['the version in between', cents => cents === 200 || cents === 7, [7]],
+])('is exact if its filter accepts only %s', async (_, accepts, numbers) => {
+  await importRows(wal, CORRECTED)
+  const filter = ({ data }: Entry<Row>) => accepts(data.cents)
+  expect(await numbersAtEnd(run({ undo, filter }))).toEqual(numbers)
+  expect(site.errors.join()).not.toContain('unknown record')
+})
+
 it('stops at a correction of a record from before its late start', async () => {
   await importRows(wal, CORRECTED)
   await wal.truncateBefore(2)
