@@ -8,7 +8,7 @@ import { REPLACES, replacesHeader } from '../core/replaced.js'
 import type { Entry, EntryMetadata, EntryOptions } from '../core/types/entries.js'
 import { show, toEpochMs } from '../core/validate.js'
 import { parseTime } from './record-times.js'
-import { correctionTooLarge } from './unique-errors.js'
+import { correctionTooLarge, mixedRevisions } from './unique-errors.js'
 
 /** A record whose id the log has with other data. */
 interface Offer {
@@ -16,6 +16,14 @@ interface Offer {
   readonly entry: EntryOptions | undefined
   readonly rotationValue: RotationValue | undefined
 }
+
+/** `<` can compare two values of one kind. As text, '10' would be older than '9', and the offset of a time would be ignored. */
+interface Revision {
+  readonly value: number | bigint
+  readonly isTime: boolean
+}
+
+export type Order = 'older' | 'equal' | 'newer'
 
 /**
  * The option `newestBy` of a write stream.
@@ -31,20 +39,27 @@ export class NewestBy {
     this.#log = log
   }
 
-  /** Appends the record as a correction if it is newer than its key's `latest` entry, and then returns its index. */
-  offer({ payload, entry, rotationValue }: Offer, latest: Entry<Buffer>): number | 'older' | 'equal' | WalError {
+  /** Says how the record compares with a `stored` one of its key. */
+  compare({ payload, entry }: Offer, stored: Entry<Buffer>): Order {
     const { writer, lastIndex } = this.#log
-    const { key, version, term } = latest
+    const { key, version, term } = stored
     const timestamp = toEpochMs(entry?.timestamp ?? writer.conditions.now())
     const next = { index: lastIndex + 1, term, timestamp, checksum: 0, key, version: version! + 1 }
-    const known = this.#revisionOf(latest.data, latest)
+    const known = this.#revisionOf(stored.data, stored)
     const metadata = { ...next, ...(entry?.headers && { headers: entry.headers }) }
     // Unlike the read that follows, the trial says how to mend an upcast.
     trialOf(payload)?.(metadata)
     const offered = this.#revisionOf(payload, metadata)
-    if (offered < known) return 'older'
-    if (offered <= known) return 'equal' // `===` cannot compare a number with a bigint.
+    // A number may be seconds, microseconds or a day such as 20260302. Only a stand-in for no value, such as 0, is certainly older.
+    if (offered.isTime !== known.isTime && offered.value > 0 && known.value > 0) throw mixedRevisions(key!)
+    if (offered.value < known.value) return 'older'
+    return offered.value > known.value ? 'newer' : 'equal'
+  }
 
+  /** Appends the record as the correction of its key's `latest` entry, and returns its index. */
+  correct({ payload, entry, rotationValue }: Offer, latest: Entry<Buffer>): number | WalError {
+    const { writer } = this.#log
+    const { key, version } = latest
     // The condition fails only if the application's function has appended to this key.
     const replaces = { key, expectedVersion: version, [REPLACES]: replacesHeader(latest, latest.data) }
     try {
@@ -55,20 +70,26 @@ export class NewestBy {
     }
   }
 
-  /** Returns a value that `<` can compare. As text, '10' would be older than '9', and the offset of a time would be ignored. */
-  #revisionOf(payload: Uint8Array, entry: EntryMetadata): number | bigint {
+  #revisionOf(payload: Uint8Array, entry: EntryMetadata): Revision {
     const newestBy = this.#newestBy
     // A copy, because a decoder may modify its input.
     const record = decodeData(this.#log.encoding, Buffer.from(payload), entry.index, entry)
-    const given = refusePromise('newestBy', newestBy(record as never))
-
-    // A row that was never changed often has no value.
-    if (given == null || given === '') return -Infinity
-    if (typeof given === 'bigint' || (typeof given === 'string' && /^\d+$/.test(given))) return BigInt(given)
-    const revision = typeof given === 'string' ? parseTime(given) : toEpochMs(given as number)
-    if (Number.isFinite(revision)) return revision
-    throw refusedResult(`newestBy() must return a number, a Date or an ISO 8601 string, got ${show(given)}`)
+    return toRevision(refusePromise('newestBy', newestBy(record as never)))
   }
+}
+
+function toRevision(given: unknown): Revision {
+  // A row that was never changed often has no value.
+  if (given == null || given === '') return { value: -Infinity, isTime: false }
+  if (typeof given === 'bigint' || Number.isFinite(given)) return { value: given as number | bigint, isTime: false }
+  if (typeof given === 'string' && /^\d+$/.test(given)) return { value: BigInt(given), isTime: false }
+
+  const ms = typeof given === 'string' ? parseTime(given) : toEpochMs(given as Date)
+  if (!Number.isInteger(ms))
+    throw refusedResult(`newestBy() must return a number, a Date or an ISO 8601 string, got ${show(given)}`)
+  // Databases write microseconds or nanoseconds, which parseTime() drops.
+  const finerDigits = (typeof given === 'string' && /\.\d{3}(\d{1,6})/.exec(given)?.[1]) || ''
+  return { value: BigInt(ms) * 1_000_000n + BigInt(finerDigits.padEnd(6, '0')), isTime: true }
 }
 
 /** Whether the key has only a record and its corrections. Otherwise, a rerun would replace an event that was appended to it. */

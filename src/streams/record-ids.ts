@@ -13,6 +13,8 @@ import { keepsState, noId } from './unique-errors.js'
 /** Its value is a digest, because the schema may have hashed or masked the id in order to hide it. */
 const SPELLING_HEADER = 'walrus-spelling'
 const DIGEST_CHARACTERS = 8
+/** What shows only a type in JSON. A number as text differs in its quotes, and an empty cell from a missing value in `null`. */
+const TYPE_MARKS = /"|\bnull\b/g
 
 export type IdFunction = (record: never) => unknown
 
@@ -49,11 +51,11 @@ function keyOf(uniqueBy: IdFunction, record: unknown): string {
   throw noId(id)
 }
 
-/** Returns `entry` itself unless the schema has changed more of the id than a type. A number as text differs only in quotes. */
+/** Returns `entry` itself unless the schema has changed more of the id than a type. */
 export function withSpelling({ key, writtenKey }: RecordId, entry: EntryOptions | undefined): EntryOptions | undefined {
   if (writtenKey === key) return entry
-  const spelling = writtenKey.replaceAll('"', '')
-  if (spelling === key.replaceAll('"', '')) return entry
+  const spelling = writtenKey.replace(TYPE_MARKS, '')
+  if (spelling === key.replace(TYPE_MARKS, '')) return entry
 
   const hash = builtin('crypto')
     .createHash('sha256')

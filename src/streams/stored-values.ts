@@ -19,14 +19,15 @@ export function withStoredValues(
 
 /**
  * Returns `given` itself if no value differs. It keeps a dropped field, which may be the id, and a Date. An absent or
- * empty field gains no default, which may differ for each copy.
+ * empty field gains no default, which may differ for each copy. An empty cell that is not stored counts as absent.
  */
 function merged(given: unknown, stored: unknown): unknown {
   if (!isObject(given)) return (given ?? '') === '' && stored !== null ? given : stored
   if (!isContainer(given) || !isContainer(stored) || Array.isArray(given) !== Array.isArray(stored)) return given
   let result = given
   for (const name in given) {
-    const value = Object.hasOwn(stored, name) ? merged(given[name], stored[name]) : given[name]
+    const unstored = given[name] === '' ? undefined : given[name]
+    const value = Object.hasOwn(stored, name) ? merged(given[name], stored[name]) : unstored
     if (value === given[name]) continue
     if (result === given) result = (Array.isArray(given) ? [...given] : { ...given }) as typeof given
     result[name] = value

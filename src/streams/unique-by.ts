@@ -17,7 +17,7 @@ import { sleep } from '../util/timers.js'
 import { isSameInput, isSameRecord } from './atomic-appender.js'
 import { FetchedEntries } from './fetched-entries.js'
 import { checkUniqueBy } from './input.js'
-import { isReplaceable, NewestBy } from './newest-by.js'
+import { isReplaceable, NewestBy, type Order } from './newest-by.js'
 import { sourceValue } from './producer.js'
 import { recordError } from './record-error.js'
 import { type IdFunction, idOf, type RecordId, spellingOf, withSpelling } from './record-ids.js'
@@ -239,30 +239,32 @@ export class UniqueBy {
     if (latest === undefined) return 'unloaded'
     // It is in a scratch buffer, which the encoding overwrites.
     const sent = copyOfPayload(candidate.payload)
-    const given = candidate.converted && this.#unconverted(candidate.converted.from)
-    const { encoding } = this.#log
-    const repeats = (stored: Entry<Buffer>) =>
-      isLive(stored) && (isSameRecord(encoding, stored, sent) || isSameInput(encoding, stored, sent, given))
+    const offer = { ...candidate, payload: sent }
+    const newestBy = this.#newestBy
 
     const isOneRecord = isLive(latest) && isReplaceable(latest)
     if (isOneRecord && spellingOf(latest) !== spellingOf(entry)) return twoSpellings(key, latestIndex)
-    if (isOneRecord && repeats(latest)) return this.#repeat(latestIndex)
-    if (isOneRecord && this.#newestBy !== undefined) {
-      const outcome = this.#newestBy.offer({ ...candidate, payload: sent }, latest)
-      if (outcome === 'older') return this.#repeat(latestIndex)
-      return outcome === 'equal'
-        ? otherData(key, latestIndex, this.#differingFields(latest, sent), SAME_REVISION)
-        : outcome
-    }
-
-    for (const index of latest.version === 1 ? [] : this.#indexesOf(key, latestIndex)) {
+    const isLatestEnough = latest.version === 1 || (isOneRecord && newestBy !== undefined)
+    for (const index of isLatestEnough ? [latestIndex] : this.#indexesOf(key, latestIndex)) {
       const stored = index === latestIndex ? latest : this.#entryAt(index)
       if (stored === undefined) return 'unloaded'
-      if (!repeats(stored)) continue
+      const order = isLive(stored) ? this.#orderOf(offer, stored) : undefined
+      if (order === 'newer' && isOneRecord) return newestBy!.correct(offer, latest)
+      if (order !== 'same' && order !== 'older') continue
       return spellingOf(stored) === spellingOf(entry) ? this.#repeat(index) : twoSpellings(key, index)
     }
     if (!isLive(latest)) return deletedId(key, latestIndex)
-    return otherData(key, latestIndex, this.#differingFields(latest, sent), this.#newestBy && HAS_OTHER_ENTRIES)
+    const advice = newestBy && (isOneRecord ? SAME_REVISION : HAS_OTHER_ENTRIES)
+    return otherData(key, latestIndex, this.#differingFields(latest, sent), advice)
+  }
+
+  /** Reruns the schema last, which is slow. A newer record still needs that, because the schema may have generated its revision. */
+  #orderOf(offer: Candidate & { payload: Buffer }, stored: Entry<Buffer>): Order | 'same' | undefined {
+    const { encoding } = this.#log
+    if (isSameRecord(encoding, stored, offer.payload)) return 'same'
+    const order = isReplaceable(stored) ? this.#newestBy?.compare(offer, stored) : undefined
+    if (order === 'older' || offer.converted === undefined) return order
+    return isSameInput(encoding, stored, offer.payload, this.#unconverted(offer.converted.from)) ? 'same' : order
   }
 
   /** The key's latest entry, and its committed ones. */

@@ -24,6 +24,12 @@ export function keepsState(): Error {
   )
 }
 
+export function mixedRevisions(key: string): Error {
+  return refusedResult(
+    `newestBy() has returned a time for one record with the id ${show(key)}, and a number for another. Convert the number to a Date in that function`,
+  )
+}
+
 export function ownKey(): WalError {
   return invalidOption(
     "With 'uniqueBy', the id is the key, so an entry cannot have another key, 'expectedVersion' or 'deletes'",

@@ -47,6 +47,9 @@ export function correctionsSuite(createFixture: FixtureFactory): void {
       ['digits', '9', '10'],
       ['long digits', '9007199254740992', '9007199254740993'],
       ['times with offsets', '2026-01-01T12:00:00+05:00', '2026-01-01 08:00'],
+      ['microseconds', '2026-01-01 08:00:00.1234+00', '2026-01-01T08:00:00.123401Z'],
+      ['nanoseconds', '2026-01-01T08:00:00.123456788Z', '2026-01-01T08:00:00.123456789Z'],
+      ['zero and a time', 0, '2026-01-01'],
       ['no value and zero', null, 0],
       ['an empty cell and a day', '', '1969-01-01'],
     ])('orders %s', async (_, older, newer) => {
@@ -69,6 +72,22 @@ export function correctionsSuite(createFixture: FixtureFactory): void {
     test('fails at a revision that it cannot order, also with onInvalid', async () => {
       const importing = importRows(await openCorrected(), [row('a', '1/2/2026', 1)], { onInvalid() {} })
       await expect(importing).rejects.toThrow('newestBy() must return')
+    })
+
+    test.each([
+      ['2026-03-01', 1_772_500_000],
+      ['20260301120000', '2026-03-02'],
+    ])('does not take %s for newer than the later %s', async (first, second) => {
+      const importing = importRows(await open(), [row('a', first, 1), row('a', second, 2)], { onInvalid() {} })
+      await expect(importing).rejects.toThrow('a time for one record')
+    })
+
+    test('skips an older record again after an event was appended to the key', async () => {
+      const wal = await open()
+      const rows = [row('a', 2, 200), row('a', 1, 100)]
+      await importRows(wal, rows)
+      await wal.append({ id: 'a', cents: 5 }, { key: 'a' })
+      expect(await importRows(wal, rows)).toMatchObject({ skippedChunks: 2 })
     })
 
     test('never replaces an event that was appended to the key', async () => {

@@ -76,6 +76,32 @@ it('refuses newestBy at the call on a log with retention, without advising timeO
   expect(() => wal.writable({ ...correcting, timeOf: () => 1 })).toThrow(/without retention/)
 })
 
+describe('newestBy with a schema that converts', () => {
+  const open = async (revision: z.ZodType<number>) =>
+    track(
+      await openMemoryWal({ encoding: json({ schema: z.object({ id: z.string(), cents: z.number(), revision }) }) }),
+    ) as unknown as Wal<Row>
+
+  it('runs the schema no more often for an older record than for a new one', async () => {
+    let runs = 0
+    const wal = await open(z.coerce.number().refine(() => ++runs))
+    await importRows(wal, [row('a', '2', 200)])
+    runs = 0
+    await importRows(wal, [row('b', '1', 7)])
+    const runsForNew = runs
+    runs = 0
+    await importRows(wal, [row('a', '1', 100)])
+    expect(runs).toBe(runsForNew)
+  })
+
+  it('does not take a repeat for a correction if the schema generates the revision', async () => {
+    let revision = 0
+    const wal = await open(z.number().default(() => ++revision))
+    const record = { id: 'a', cents: 100 }
+    expect(await importRows(wal, [record, record])).toMatchObject({ committedEntries: 1 })
+  })
+})
+
 describe('the id of a record that a schema converts', () => {
   type Fields = Record<string, unknown>
   const open = async (schema: z.ZodType<Fields, Fields>) => track(await openMemoryWal({ encoding: json({ schema }) }))
@@ -94,6 +120,21 @@ describe('the id of a record that a schema converts', () => {
     )
     expect(await wal.replay().toArray()).toEqual([expect.objectContaining({ key: '["n",7]' })])
     expect((await wal.get(1)).headers).toBeUndefined()
+  })
+
+  it.each([undefined, null])('is the same for an empty cell and the %s that the schema makes of it', async none => {
+    const wal = await open(
+      z.object({ item: z.string(), size: z.preprocess(size => size || none, z.string().nullish()) }),
+    )
+    const stream = wal.writable({ uniqueBy: ({ item, size }) => JSON.stringify([item, size]) })
+    await pipeline(
+      [
+        { item: 'tea', size: '' },
+        { item: 'tea', size: none },
+      ],
+      stream,
+    )
+    expect((await wal.replay().toArray()).map(({ key }) => key)).toEqual(['["tea",null]'])
   })
 
   it.each([
