@@ -29,3 +29,25 @@ it('reverse replay reads less than 1.6 times the size of the log', async () => {
   expect(reads, calls).toBeLessThan(300)
   await wal.close()
 })
+
+it('reverse replay of a key prefix decodes only a few megabytes ahead', async () => {
+  const MATCHES = 400
+  const payload = Buffer.alloc(100_000)
+  let decoded = 0
+  const encoding = { name: 'bytes', encode: (data: Buffer) => data, decode: () => ++decoded }
+  await using wal = await openLog(undefined, { encoding, sync: 'never' })
+  const others = Array.from({ length: 19 }, () => ({ data: Buffer.alloc(1), key: 'other' }))
+  for (let n = 0; n < MATCHES; n++) await wal.appendEntries([...others, { data: payload, key: `wanted-${n}` }])
+  await wal.rotate()
+
+  decoded = 0
+  let mostAtOnce = 0
+  let delivered = 0
+  for await (const _ of wal.replay({ reverse: true, keyPrefix: 'wanted' })) {
+    mostAtOnce = Math.max(mostAtOnce, decoded)
+    decoded = 0
+    delivered++
+  }
+  expect(delivered).toBe(MATCHES)
+  expect(mostAtOnce).toBeLessThan(MATCHES / 4)
+})
