@@ -15,7 +15,7 @@ export function Disk({ state, samples }: ViewProps) {
   const facts: [string, string | undefined][] = [
     ['Log size', formatBytes(usedBytes && usedBytes - savedBytes)],
     ['Free disk space', formatBytes(state.freeBytes)],
-    ['Full when the service stopped', state.lastFullAt === undefined ? undefined : formatTime(state.lastFullAt)],
+    ['Last reported full', state.lastFullAt === undefined ? undefined : formatTime(state.lastFullAt)],
     ['Oldest segment starts', formatTime(oldest)],
     ['Recent write rate', isStopped(state) ? undefined : rate(forecast?.recentRate)],
     ['Average write rate', rate(forecast?.longRate)],

@@ -2,6 +2,7 @@
 
 import type { WriterReport } from '../codec/metadata/health-block.js'
 import type { Problem } from '../core/types/reports.js'
+import { consumerReport } from '../extensions/admin/consumer-report.js'
 import { needsRepair } from '../extensions/admin/findings.js'
 import { keepsLogFull, withReader } from '../extensions/admin/held-space.js'
 import type { WalInspection } from '../extensions/admin/inspect.js'
@@ -31,7 +32,7 @@ export async function withDirectoryProblems(
   // A running writer names the holds at its limit itself.
   const needsHold = ({ kind }: Problem) =>
     kind === 'disk-full' || kind === 'paused' || (kind === 'max-bytes' && isGone(log.writer))
-  const readers = knownConsumers(log, report)
+  const readers = knownConsumers(log, report).map(consumerReport)
   const holds = problems.some(needsHold) ? (await stored.holds!()).map(hold => withReader(hold, readers)) : []
   return problems.map(problem => (needsHold(problem) ? withHold(problem, log, holds) : problem))
 }

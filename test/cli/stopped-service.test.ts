@@ -1,6 +1,7 @@
 // What `info` says once the service has ended, and after each change that an operator makes then.
 import { cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { expect, it, onTestFinished, vi } from 'vitest'
+import { openWriter } from '../../src/cli/open.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import { readWriterReport } from '../../src/segments/follower/writer-info.js'
 import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
@@ -38,10 +39,57 @@ it('calls a log full until the last reader has released its oldest segment', asy
   await change('consumers seek log a end')
   expect(await problems('log')).toMatchObject([{ kind: 'max-bytes', name: 'b' }])
   await change('consumers delete log b')
-  expect(await walrus('info log')).toMatchObject({ status: 0, out: expect.stringContaining('no problem now') })
+  expect(await walrus('info log')).toMatchObject({ status: 0, out: expect.stringContaining('the log was full at') })
 
   await using wal = await openLog('log', { ...capped, retention: { ...capped.retention, holdForConsumers: ['a'] } })
   await wal.append(ENTRY)
+})
+
+it('calls a log full after a compaction that has freed nothing, but not after one that has compressed it', async () => {
+  await (await fullLog()).close()
+  await change('compact log')
+  expect(await problems('log')).toMatchObject([{ kind: 'max-bytes' }])
+  await change('compact log --compress')
+  expect(await problems('log')).toEqual([])
+})
+
+it('does not call a command silent because the report of the service is old', async () => {
+  await (await fullLog()).close()
+  const clock = vi.spyOn(Date, 'now').mockReturnValue(Date.now() + 120_000)
+  onTestFinished(() => clock.mockRestore())
+  const wal = await openWriter('log')
+  await expect.poll(() => problems('log')).toEqual([])
+  await wal.close()
+  expect(await problems('log')).toMatchObject([{ kind: 'max-bytes' }])
+})
+
+it('blames no reader once a small disk has room for the reserve and for writes', async () => {
+  const wal = await openLog('log', { logger })
+  await wal.appendBatch(['1', '2'])
+  await wal.consumer('a').checkpoint(1)
+  await wal.rotate()
+  await wal.close()
+  const freeBytes = vi.spyOn(nodeFileSystem, 'freeBytes').mockResolvedValue(300 << 10)
+  onTestFinished(() => freeBytes.mockRestore())
+  expect(await problems('log')).toMatchObject([{ kind: 'disk-full', name: 'a' }])
+  freeBytes.mockResolvedValue(800 << 10)
+  expect(await problems('log')).toEqual([])
+})
+
+it('does not ask to fix an error that a seek has passed', async () => {
+  const wal = await fullLog()
+  const run = wal
+    .consumer('a')
+    .run(() => Promise.reject(new Error('fails')), {
+      onError: (_error, _entries, { canSplit }) => (canSplit ? 'split' : 'stop'),
+    })
+  await expect(run).rejects.toThrow('fails')
+  await wal.close()
+  await change('consumers seek log b end')
+  const advice = async () => (await problems('log')).at(-1).message
+  expect(await advice()).toContain("consumer 'a'. Fix the cause")
+  await change('consumers seek log a 3')
+  expect(await advice()).toContain("consumer 'a'. Get the reader running")
 })
 
 it('does not call a log full after a trim, although a reader holds what is now its oldest segment', async () => {
@@ -87,9 +135,10 @@ it('does not take a live writer for crashed if it has no lock record, or no lock
   expect((await info('log')).writer.state).toBe('unknown')
 })
 
-it('keeps the crash and the errors of other consumers after a seek, until a writer has opened the log', async () => {
+it('keeps the crash and the errors of other consumers after a seek, until entries are erased', async () => {
   const wal = await openLog('log', { logger })
-  await wal.appendBatch(['1', '2', '3'])
+  await wal.append('1', { key: 'k' })
+  await wal.appendBatch(['2', '3'])
   for (const name of ['a', 'b']) {
     await wal.consumer(name).checkpoint(1)
     void wal.consumer(name).run(() => Promise.reject(new Error(`${name} fails`)), { onError: 'retry' })
@@ -100,11 +149,14 @@ it('keeps the crash and the errors of other consumers after a seek, until a writ
   await wal.close()
 
   await change('consumers seek crashed a end')
+  // The failed call had the entries 2 and 3, so the cause can still be ahead.
+  await change('consumers seek crashed b 3')
+  await change('delete-key crashed k --yes')
   const { health, consumers } = await info('crashed')
   expect(health.problems).toMatchObject([{ kind: 'crashed' }])
   expect(consumers.map(({ error }: { error?: string }) => error)).toEqual([undefined, 'b fails'])
 
   // An error can quote an entry, so what erases entries must not keep it.
-  await change('compact crashed')
+  await change('compact crashed --up-to 4')
   expect(readFileSync('crashed/watermark').includes('fails')).toBe(false)
 })

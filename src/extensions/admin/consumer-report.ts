@@ -123,7 +123,7 @@ export function withLastRetries(
   return consumers.map(consumer => {
     const { state, error, failedIndex = 0, lastFailedIndex, since } = reports.get(consumer.name) ?? {}
     // The report can be a second older than the checkpoint.
-    const isUnfinished = state !== 'stopped' && failedIndex > consumer.checkpointIndex
+    const isUnfinished = state !== 'stopped' && (lastFailedIndex ?? failedIndex) > consumer.checkpointIndex
     if (consumer.error !== undefined || error === undefined || !isUnfinished) return consumer
     return { ...consumer, error, failedIndex, ...(lastFailedIndex && { lastFailedIndex }), ...(since && { since }) }
   })

@@ -2,10 +2,10 @@
 
 import type { SegmentInfo } from '../../core/types/reports.js'
 import type { HoldReport } from '../../log/hold-advice.js'
-import type { InspectedConsumer } from './consumer-report.js'
+import type { FailureStep, InspectedConsumer } from './consumer-report.js'
 
-/** A write that fails for lack of space is taken back, so a full disk can have some bytes free. */
-export const FULL_BELOW_BYTES = 1 << 20
+/** A full disk can have some bytes free: a failed write is taken back, and close() can give up the reserve of 256 KiB. */
+export const FULL_BELOW_BYTES = 512 << 10
 
 /** Retention and `trim` delete whole segments, oldest first, so the readers of that one hold all the space. */
 export function keepsLogFull(hold: HoldReport, oldest: SegmentInfo | undefined, cause: 'disk' | 'limit'): boolean {
@@ -17,7 +17,7 @@ export function keepsLogFull(hold: HoldReport, oldest: SegmentInfo | undefined, 
   return oldest.sealed || (hold.kind !== 'view' && oldest.bytes >= FULL_BELOW_BYTES)
 }
 
-type Reader = Pick<InspectedConsumer, 'name' | 'isProjection' | 'state' | 'lagEntries'>
+type Reader = Pick<InspectedConsumer, 'name' | 'isProjection' | 'state' | 'lagEntries'> & { step?: FailureStep }
 
 /** A hold knows only its kind. The reader's report tells whether it is a view, and whether it needs help. */
 export function withReader(hold: HoldReport, readers: readonly Reader[]): HoldReport {
@@ -26,8 +26,8 @@ export function withReader(hold: HoldReport, readers: readonly Reader[]): HoldRe
   return { ...hold, label: reader.isProjection ? `view '${hold.name}'` : hold.label, step: stepOf(reader, hold) }
 }
 
-function stepOf({ state, lagEntries }: Reader, { kind, step }: HoldReport): string {
-  if (state === 'stopped' || state === 'retrying') return 'Fix the cause of its error.'
-  if (lagEntries === 0) return 'It has processed every entry.'
+function stepOf({ state, lagEntries, step: failure }: Reader, { kind, step }: HoldReport): string {
+  if ((state === 'stopped' || state === 'retrying') && failure !== 'passed') return 'Fix the cause of its error.'
+  if (lagEntries === 0) return 'It is at the end of the log.'
   return state === 'running' && kind === 'consumer' ? 'It is running, and releases entries as it processes them.' : step
 }

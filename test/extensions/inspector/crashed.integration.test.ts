@@ -44,7 +44,7 @@ it('shows each step truly while a full disk is freed after a crash', async () =>
 
   await inspectFromOutside(directory, 'disk')
   await expectText('writer').toBe('Writer: crashed')
-  await expectText('Full when the service stopped').toMatch(/^\d{4}-/)
+  await expectText('Last reported full').toMatch(/^\d{4}-/)
   await expectText('hold-mailer').toContain('301')
   expect(await page.locator('main').innerText()).not.toMatch(/keeps the log full|maxBytes/)
   await openView('overview')

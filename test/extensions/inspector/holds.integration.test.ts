@@ -56,7 +56,7 @@ it('advises nothing for a reader without lag, and links to the error of a stuck 
   await ended
   void wal.consumer('audit').run(() => undefined)
   await inspect(wal, 'disk')
-  await expectText('hold-audit').toContain('It has processed every entry.')
+  await expectText('hold-audit').toContain('It is at the end of the log.')
   expect(await page.locator('main').innerText()).not.toContain('Get the reader running')
   await page.getByTestId('hold-mailer').getByRole('link', { name: 'Show its error' }).click()
   await expectText('error-mailer').toContain('bad address')
