@@ -37,8 +37,11 @@ it('reverse replay of a key prefix decodes only a few megabytes ahead', async ()
   const encoding = { name: 'bytes', encode: (data: Buffer) => data, decode: () => ++decoded }
   await using wal = await openLog(undefined, { encoding, sync: 'never' })
   const others = Array.from({ length: 19 }, () => ({ data: Buffer.alloc(1), key: 'other' }))
-  for (let n = 0; n < MATCHES; n++) await wal.appendEntries([...others, { data: payload, key: `wanted-${n}` }])
-  await wal.rotate()
+  for (let n = 0; n < MATCHES; n++) {
+    await wal.appendEntries([...others, { data: payload, key: `wanted-${n}` }])
+    // A key table is asked only for a range that is much of its segment.
+    if (n % 5 === 4) await wal.rotate()
+  }
 
   decoded = 0
   let mostAtOnce = 0
