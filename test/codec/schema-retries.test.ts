@@ -8,6 +8,7 @@ import { json, type Wal } from '../../src/index.js'
 const id = z.string().default(randomUUID)
 const now = z.number().default(() => Date.now())
 const seconds = z.number().default(() => Math.floor(Date.now() / 1000))
+const generatedMeta = z.object({ id: z.string(), by: z.string() }).default(() => ({ id: randomUUID(), by: 'api' }))
 const sortedByN = <T extends { n: number }>(all: T[]) => all.toSorted((a, b) => a.n - b.n)
 const renamed = <T extends { a?: unknown }>({ a, ...rest }: T) => ({ ...rest, b: a })
 
@@ -20,6 +21,8 @@ const ROWS: [string, z.ZodType, object, object][] = [
   ['a rename beside the time', z.object({ now, a: z.number() }).transform(renamed), { a: 1 }, { a: 2 }],
   ['a renamed time', z.object({ a: z.iso.date() }).transform(renamed), { a: '2030-01-01' }, { a: '2030-01-02' }],
   ['an id in a default object', z.object({ n: z.number(), meta: z.object({ id }).prefault({}) }), { n: 1 }, { n: 2 }],
+  ['a generated object', z.object({ n: z.number(), meta: generatedMeta }), { n: 1 }, { n: 2 }],
+  ['a constant in a generated object', z.object({ meta: generatedMeta }), { meta: { id: 'a', by: 'ann' } }, {}],
   ['a constant default', z.object({ n: z.number().default(1) }), { n: 5 }, {}],
   ['a default that looks like a year', z.object({ n: z.string().default('4000') }), { n: '4400' }, {}],
   ['a default that looks like a date', z.object({ n: z.string().default('DC-1001') }), { n: 'DC-1002' }, {}],

@@ -25,19 +25,22 @@ export function differOnlyInGenerated(
   const storedToday = run(stored)
   const paths = differences(sent, stored).filter(path => storedToday === FAILED || !isSameAt(path, sent, storedToday))
   if (paths.length === 0) return true
-  if (paths.some(path => valueAt(source, path) !== undefined || valueAt(sent, path) === undefined)) return false
+  const isAbsent = (path: Path) => valueAt(source, path) === undefined
+  if (paths.some(path => !isAbsent(path) || valueAt(sent, path) === undefined)) return false
 
   const now = systemClock.now()
   const again = run(given)
   if (again === FAILED) return false
 
   // The schema must fill the fields without the ones that it has dropped. A salted hash of those also differs at each run.
-  const refilled = run(withValues(sent, paths, undefined))
+  // A default can be a whole object, so each path is cut to the outermost field that the record lacks.
+  const absent = paths.map(path => path.slice(0, path.findIndex((_, i) => isAbsent(path.slice(0, i + 1))) + 1))
+  const refilled = run(withValues(sent, absent, undefined))
   const isRefilled = paths.every(path => valueAt(refilled, path) !== undefined)
 
   // After a rename, the schema rejects its output. But a default gives way to a given value, and a hash does not.
   if (!isRefilled) {
-    const withStored = run(withValues(source, paths, stored))
+    const withStored = run(withValues(source, absent, stored))
     if (!paths.every(path => isSameAt(path, stored, withStored))) return false
   }
 
@@ -92,7 +95,7 @@ function convertedFields(source: unknown, sent: unknown): unknown[] {
 }
 
 /** Copies `record`, with the values that `from` has at these paths. */
-function withValues(record: unknown, paths: readonly Path[], from: unknown): unknown {
+export function withValues(record: unknown, paths: readonly Path[], from: unknown): unknown {
   let copy = copyOf(record)
   for (const path of paths)
     if (path.length === 0 || isContainer(valueAt(copy, path.slice(0, -1))))
