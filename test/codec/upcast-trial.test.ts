@@ -50,6 +50,38 @@ it('lets the upcast convert a field that the schema only checks or fills', async
   expect(() => filling.encode({})).not.toThrow()
 })
 
+describe.each<[string, z.ZodType, unknown]>([
+  ['a Date', z.date(), at],
+  ['a boolean from text', z.stringbool(), 'yes'],
+])('beside %s, whose stored form the schema rejects', (_, other, given) => {
+  function roundTrip(schema: z.ZodType, record: object, convert: (stored: { n: number }) => unknown) {
+    const upcast = (stored: unknown) => {
+      const row = stored as { n: number; other: string }
+      return { other: given === at ? new Date(row.other) : row.other, n: convert(row) }
+    }
+    const { encode, decode } = json<unknown>({ schema, upcast })
+    return decode(Buffer.from(encode({ other: given, ...record })))
+  }
+  const inMs = ({ n }: { n: number }) => n * 1000
+
+  it.each<[string, z.ZodType, object]>([
+    ['a default', z.number().default(5), { unlisted: 1 }],
+    ['a coerced number', z.coerce.number(), { n: '5' }],
+  ])('lets the upcast convert %s', (_, n, record) => {
+    expect(roundTrip(z.object({ other, n }), record, inMs)).toMatchObject({ n: 5000 })
+  })
+
+  it('refuses an upcast that repeats a change of unit', () => {
+    const schema = z.object({ other, n: z.number().transform(n => n * 1000) })
+    expect(() => roundTrip(schema, { n: 5 }, inMs)).toThrow('data.n cannot be stored')
+  })
+
+  it.each([z.number(), z.number().default(0)])('refuses an upcast that repeats it after a rename', seconds => {
+    const schema = z.object({ other, seconds }).transform(({ other, seconds }) => ({ other, n: seconds * 1000 }))
+    expect(() => roundTrip(schema, { seconds: 5 }, inMs)).toThrow('data.n cannot be stored')
+  })
+})
+
 it('refuses an upcast that repeats a conversion by hand', () => {
   const schema = z.object({ amount: z.string().transform(euros => Number(euros) * 100) })
   const upcast = (stored: unknown) => ({ amount: Number((stored as { amount: string }).amount) * 100 })
