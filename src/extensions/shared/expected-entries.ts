@@ -27,8 +27,8 @@ export function tryUpcasts(
       tryVersion((known ?? 0) + 1)
     } catch (error) {
       if (known !== undefined) throw error
-      // The key may have entries already.
-      tryVersion(2)
+      // Any of the earlier entries may have this key.
+      tryVersion(Math.max(2, firstIndex + i))
     }
   }
 }
