@@ -19,6 +19,8 @@ type ReportingClass<Options, Stream> = new (
 export function withReport<Options, Stream extends Writable>(Base: new (options: Options) => Stream) {
   class ReportingStream extends (Base as new (options: Options) => Writable) implements Reporting {
     readonly #appender: Appender<unknown, unknown>
+    /** The commit that the newest callback still waits for. */
+    #awaitedCommit: Promise<void> | undefined
 
     constructor(appender: Appender<unknown, unknown>, options: Options) {
       super(options)
@@ -47,8 +49,14 @@ export function withReport<Options, Stream extends Writable>(Base: new (options:
       return error => {
         // After a tail truncation, other entries can commit at the indexes of this chunk.
         const failure = error ?? ((this.errored as WalError | null)?.lost === 'after' ? this.errored : undefined)
-        if (failure) callback(failure)
-        else settle(this.#appender.committed(), callback)
+        // A failure must not overtake earlier callbacks, or a sender that matches answers by their order would mix them up.
+        const commit = failure ? this.#awaitedCommit : this.#appender.committed()
+        if (commit === undefined) return callback(failure)
+        this.#awaitedCommit = commit
+        settle(commit, commitError => {
+          if (this.#awaitedCommit === commit) this.#awaitedCommit = undefined
+          callback(failure ?? commitError)
+        })
       }
     }
 

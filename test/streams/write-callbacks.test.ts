@@ -31,6 +31,15 @@ describe.each(WRITE_STREAMS.filter(({ isAtomic }) => !isAtomic))('$method() of $
     expect(await storedData(wal)).toEqual([1, 2])
   })
 
+  test("calls back in order, and before 'error', if a chunk is invalid", async () => {
+    const { create } = await open()
+    const calls: string[] = []
+    const stream = create().on('error', () => calls.push('error'))
+    for (const n of [1, 2, Number.NaN, 4]) stream.write(n, error => calls.push(`${n} ${error ? 'failed' : 'stored'}`))
+    await until(() => calls.length === 5)
+    expect(calls).toEqual(['1 stored', '2 stored', 'NaN failed', '4 failed', 'error'])
+  })
+
   test.each(['queued', 'corked'])('stores %s chunks when it is disposed without end()', async state => {
     const { wal, create } = await open()
     const stream = create()
