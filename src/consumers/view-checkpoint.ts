@@ -59,7 +59,11 @@ export class ViewCheckpoint<T> implements ViewHold {
   }
 
   async setFailure(failure: ViewFailure | undefined): Promise<void> {
+    const { log, history, failures } = this.#state
     // A log that has failed has a reason of its own, and the checkpoint may belong to the next writer.
-    if (isWorking(this.#state.log)) await this.#state.failures.setViewFailure(failure)
+    if (!isWorking(log)) return
+    // A new view needs a checkpoint to store its failure. On a trimmed log, that would make the view look lost.
+    if (failure?.index !== undefined && history.hasFirstEntry) void bestEffort(this.#state.ensureCheckpoint())
+    await failures.setViewFailure(failure)
   }
 }

@@ -3,6 +3,7 @@ import { constants } from 'node:os'
 import { pipeline } from 'node:stream/promises'
 import { firstValueFrom, retry } from 'rxjs'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { inspectWal } from '../../../src/extensions/admin/inspect.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal, json, openWal } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
@@ -103,6 +104,32 @@ describe('a failure', () => {
     await wal.appendBatch(['good', 'bad', 'good'])
     await rejection(firstValueFrom(scanLog(wal, 'picky', picky).pipe(retry(3))))
     expect(warnings()).toMatchObject([{ message: 'view failed', view: 'picky', index: 2 }])
+  })
+
+  test('of a new view is stored before its subscriber gets it, and cleared once the view runs', async () => {
+    const { wal, fileSystem } = await setUp()
+    const stored = async () => (await inspectWal('/log', { fileSystem })).consumers
+    await wal.appendBatch(['good', 'bad'])
+    const evolve = vi.fn(picky.evolve)
+    const view = scanLog(wal, 'picky', { ...picky, evolve })
+    await rejection(firstValueFrom(view))
+    expect(await stored()).toMatchObject([{ state: 'stopped', checkpointIndex: 0, failedIndex: 2 }])
+
+    evolve.mockImplementation(COUNTING.evolve)
+    expect(await firstValueFrom(view)).toBe(2)
+    await wal.close()
+    expect(await stored()).toMatchObject([{ state: 'idle', checkpointIndex: 2 }])
+  })
+
+  test("of a new view with from: 'start' does not make the view look lost", async () => {
+    const { wal } = await setUp()
+    await wal.appendBatch(['good', 'bad'])
+    await wal.truncateBefore(2)
+    const evolve = vi.fn(picky.evolve)
+    const view = scanLog(wal, 'picky', { ...picky, evolve, from: 'start' })
+    await rejection(firstValueFrom(view))
+    evolve.mockImplementation(COUNTING.evolve)
+    expect(await firstValueFrom(view)).toBe(1)
   })
 
   test('of a second view is printed too, and not counted as a repeat', async () => {
