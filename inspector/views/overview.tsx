@@ -55,10 +55,7 @@ export function Overview({ state, samples }: ViewProps) {
                   : `${writer?.pid ?? 'unknown'}${writer?.host ? ` on ${writer.host}` : ''}`,
               ],
               ['Startup', isLive ? describeRecovery(state) : undefined],
-              [
-                'Shutdown',
-                isLive ? undefined : writer?.state === 'closed' ? 'clean' : 'unclean; the next open runs recovery',
-              ],
+              ['Shutdown', isLive ? undefined : writer?.state === 'closed' ? 'clean' : 'unclean'],
               [
                 'Latency',
                 state.isWriter || !isLive ? undefined : 'unknown (requires inspectorFor() in the writer process)',

@@ -72,4 +72,7 @@ it('keeps the crash and the error of one consumer when another is changed', asyn
   await inspectFromOutside(directory)
   await expectText('error-billing').toContain('billing is down')
   await expectText('health').toBe('Unhealthy')
+  await expectText('writer').toBe('Writer: crashed')
+  await openView('overview')
+  await expectText('Shutdown').toBe('unclean')
 })
