@@ -20,7 +20,8 @@ export function Holds({ state }: { state: State }) {
     reload()
   }
   const blocking = holds?.filter(hold => full && keepsLogFull(hold, state.segments?.[0], full.cause))
-  const hasError = ({ name }: HoldReport) => state.consumers?.some(known => known.name === name && known.error)
+  const hasError = ({ name }: HoldReport) =>
+    state.consumers?.some(known => known.name === name && known.error && known.step !== 'passed')
   return (
     <>
       <Alert>{error}</Alert>

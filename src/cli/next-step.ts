@@ -2,6 +2,7 @@
 // the same error again. The runbook has a table with the same kinds.
 
 import type { Problem } from '../core/types/reports.js'
+import type { ConsumerReport } from '../extensions/admin/consumer-report.js'
 
 const RUNBOOK = 'walrus-wal/docs/operations/runbook.md'
 
@@ -28,6 +29,8 @@ const STEPS: Record<Problem['kind'], Step> = {
   other: ["Read the result of health() in the service, or the service's logs.", 'symptoms'],
 }
 
+const SKIPPED: Step = ['A seek has skipped the entry that failed. Start the service.', 'a-consumer-has-stopped']
+
 const STOPS_AGAIN = 'It would stop again at the next start. Delete and skip nothing yet.'
 const LOST_CONSUMER: Step = [STOPS_AGAIN, 'recover-a-consumer']
 const LOST_VIEW: Step = [STOPS_AGAIN, 'recover-a-view']
@@ -46,7 +49,9 @@ const STEPS_BY_CODE: Partial<Record<Problem['kind'], Record<string, Step>>> = {
   shipper: { WAL_CORRUPT: STEPS.corrupt, WAL_FENCED: REFUSED_SHIPPER, WAL_MISMATCH: REFUSED_SHIPPER },
 }
 
-export function nextStep({ kind, code = '' }: Problem): string {
-  const [advice, section] = STEPS_BY_CODE[kind]?.[code] ?? STEPS[kind] ?? STEPS.other // A later version may have more kinds.
+export function nextStep({ kind, name, code = '' }: Problem, consumers: readonly ConsumerReport[]): string {
+  const isSkipped = kind === 'consumer' && consumers.some(one => one.name === name && one.step === 'passed')
+  // A later version may have more kinds.
+  const [advice, section] = isSkipped ? SKIPPED : (STEPS_BY_CODE[kind]?.[code] ?? STEPS[kind] ?? STEPS.other)
   return `${advice} See ${RUNBOOK}#${section}`
 }

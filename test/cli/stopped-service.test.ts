@@ -78,11 +78,9 @@ it('blames no reader once a small disk has room for the reserve and for writes',
 
 it('does not ask to fix an error that a seek has passed', async () => {
   const wal = await fullLog()
-  const run = wal
-    .consumer('a')
-    .run(() => Promise.reject(new Error('fails')), {
-      onError: (_error, _entries, { canSplit }) => (canSplit ? 'split' : 'stop'),
-    })
+  const run = wal.consumer('a').run(() => Promise.reject(new Error('fails')), {
+    onError: (_error, _entries, { canSplit }) => (canSplit ? 'split' : 'stop'),
+  })
   await expect(run).rejects.toThrow('fails')
   await wal.close()
   await change('consumers seek log b end')
@@ -90,6 +88,7 @@ it('does not ask to fix an error that a seek has passed', async () => {
   expect(await advice()).toContain("consumer 'a'. Fix the cause")
   await change('consumers seek log a 3')
   expect(await advice()).toContain("consumer 'a'. Get the reader running")
+  expect((await problems('log'))[0]).toMatchObject({ kind: 'consumer', next: expect.stringContaining('A seek has') })
 })
 
 it('does not call a log full after a trim, although a reader holds what is now its oldest segment', async () => {
