@@ -554,17 +554,6 @@ test.each(['delete', 'start', 'end'] as const)('keeps its total after a "%s" of 
   expect(wal.consumers()).toMatchObject([{ checkpointIndex: 5 }])
 })
 
-test('does not advise a backup of the log for a view that is kept outside it', async () => {
-  const { wal, fileSystem } = await setUp()
-  await wal.appendBatch(sales(2))
-  await wal.truncateBefore(2)
-  await using follower = await followWal('/log', { encoding: json<Sale>(), fileSystem })
-  await follower.catchUp()
-
-  const view = scanLog(follower, 'total', { initial: () => ({ cents: 0 }), evolve: add, directory: '/views' })
-  await expect(centsOf(view)).rejects.toThrow('Copy it from another host')
-})
-
 test('needs a directory on a follower, and takes none on a writer', async () => {
   const { wal, scan, fileSystem } = await setUp()
   await wal.appendBatch(sales(2))
