@@ -15,10 +15,10 @@ import {
 } from '../../codec/metadata/segment-index.js'
 import type { FileSystem } from '../../core/backend/file-system.js'
 import { sizes } from '../../core/tuning.js'
+import { writeFully } from '../../file-system/transfer.js'
 import { indexName, NEW_INDEX_NAME } from '../model/name.js'
 import type { Segment } from '../model/segment.js'
 import { runWalk, runWalkSync, type Walk } from '../reading/window.js'
-import { writeFully } from '../../file-system/transfer.js'
 import { writeCache } from './cache-file.js'
 
 /** Samples a complete offset table at intervals of about `intervalBytes`. */

@@ -1,8 +1,8 @@
 import { onTestFinished } from 'vitest'
 import { openJetStreamWal } from '../../../src/extensions/jetstream/index.js'
-import { upcastTrialSuite, WRITES, WRITES_OF_ONE_WRITER } from '../../helpers/upcast-trial-suite.js'
 import { uniqueName } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
+import { upcastTrialSuite, WRITES, WRITES_OF_ONE_WRITER } from '../../helpers/upcast-trial-suite.js'
 
 const nats = oneServer()
 

@@ -103,7 +103,7 @@ it("starts a late view on a follower only from the writer's snapshot", async () 
   const name = await logOfOldCode()
   const late = { ...OLD, from: 'start' } as const
   const onFollower = scanLog(await openFollower(nats.nc, name), 'late', late)
-  await expect(firstValueFrom(onFollower)).rejects.toThrow('run it on the writer')
+  await expect(firstValueFrom(onFollower)).rejects.toThrow('#adding-a-view-later')
 
   const onWriter = scanLog(await openWriter(nats.nc, name), 'late', late)
   expect([await firstValueFrom(onWriter), await firstValueFrom(onFollower)]).toEqual(['c', 'c'])

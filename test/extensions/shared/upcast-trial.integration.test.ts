@@ -1,8 +1,8 @@
 import { expect, it } from 'vitest'
 import { z } from 'zod'
 import { type EntryMetadata, json } from '../../../src/index.js'
-import { upcastTrialSuite, WRITES } from '../../helpers/upcast-trial-suite.js'
 import { sharedFixture } from '../../helpers/shared/fixture.js'
+import { upcastTrialSuite, WRITES } from '../../helpers/upcast-trial-suite.js'
 
 upcastTrialSuite(WRITES, async encoding => (await sharedFixture().share({ encoding } as never)) as never)
 
