@@ -1,6 +1,5 @@
 import type { Readable, Writable } from 'node:stream'
 import type { Clock } from '../util/clock.js'
-import type { Line } from './line-splitter.js'
 
 type Timers = Pick<Clock, 'setTimer'>
 
@@ -10,7 +9,7 @@ export const FIRST_LINE: unique symbol = Symbol('firstLine')
 export type LineSource = Readable & { readonly [FIRST_LINE]?: FirstLine }
 
 interface Held {
-  readonly line: Line
+  readonly line: { chunk: unknown; line: number; invalidBefore: number }
   readonly text: string
 }
 
