@@ -1,4 +1,4 @@
-import { decodeData } from '../codec/encodings/encoding.js'
+import { decodeData, inputFor } from '../codec/encodings/encoding.js'
 import { trialOf } from '../codec/encodings/upcast-trial.js'
 import type { RotationValue } from '../core/backend/admission.js'
 import type { LogBackend } from '../core/backend/log.js'
@@ -12,7 +12,7 @@ import { correctionTooLarge, mixedRevisions } from './unique-errors.js'
 
 /** A record whose id the log has with other data. */
 interface Offer {
-  readonly payload: Uint8Array
+  readonly payload: Buffer
   readonly entry: EntryOptions | undefined
   readonly rotationValue: RotationValue | undefined
 }
@@ -70,10 +70,10 @@ export class NewestBy {
     }
   }
 
-  #revisionOf(payload: Uint8Array, entry: EntryMetadata): Revision {
+  #revisionOf(payload: Buffer, entry: EntryMetadata): Revision {
     const newestBy = this.#newestBy
-    // A copy, because a decoder may modify its input.
-    const record = decodeData(this.#log.encoding, Buffer.from(payload), entry.index, entry)
+    const { encoding } = this.#log
+    const record = decodeData(encoding, inputFor(encoding, payload), entry.index, entry)
     return toRevision(refusePromise('newestBy', newestBy(record as never)))
   }
 }
