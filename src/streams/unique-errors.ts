@@ -71,7 +71,7 @@ export function otherData(key: string, index: number, fields: string[], advice =
 }
 
 export const SAME_REVISION =
-  "Neither is newer: 'newestBy' (--newest-by) must return a stored field that rises with each change."
+  "Neither is newer: 'newestBy' (--newest-by) returns the same for both, or nothing, as for a field that the schema drops. Correct the record or its revision, or skip it with 'onInvalid'."
 
 export const HAS_OTHER_ENTRIES =
   "It cannot be a correction, because this key has an entry that was appended without 'uniqueBy'."
