@@ -18,16 +18,17 @@ export function withStoredValues(
 }
 
 /**
- * Returns `given` itself if no value differs. It keeps a dropped field, which may be the id, and a Date. An absent or
- * empty field gains no default, which may differ for each copy. An empty cell that is not stored counts as absent.
+ * Returns `given` itself if no value differs. It keeps a dropped field, which may be the id, and a Date. An absent
+ * field gains no default, which may differ for each copy. An empty cell that is dropped or filled counts as absent.
  */
 function merged(given: unknown, stored: unknown): unknown {
-  if (!isObject(given)) return (given ?? '') === '' && stored !== null ? given : stored
+  if (given === '' && stored !== '' && stored !== null) return undefined
+  if (!isObject(given)) return given == null && stored !== null ? given : stored
   if (!isContainer(given) || !isContainer(stored) || Array.isArray(given) !== Array.isArray(stored)) return given
   let result = given
   for (const name in given) {
-    const unstored = given[name] === '' ? undefined : given[name]
-    const value = Object.hasOwn(stored, name) ? merged(given[name], stored[name]) : unstored
+    const isDropped = !Object.hasOwn(stored, name) && given[name] !== ''
+    const value = isDropped ? given[name] : merged(given[name], stored[name])
     if (value === given[name]) continue
     if (result === given) result = (Array.isArray(given) ? [...given] : { ...given }) as typeof given
     result[name] = value

@@ -137,6 +137,14 @@ describe('the id of a record that a schema converts', () => {
     expect((await wal.replay().toArray()).map(({ key }) => key)).toEqual(['["tea",null]'])
   })
 
+  it('is the same for an empty cell and an absent field if the schema gives both its default', async () => {
+    const shop = z.preprocess(shop => shop || undefined, z.string().default('main'))
+    const wal = await open(z.object({ number: z.string(), shop }))
+    const stream = wal.writable({ uniqueBy: ({ shop, number }) => JSON.stringify([shop, number]) })
+    await pipeline([{ number: '1', shop: '' }, { number: '1' }], stream)
+    expect((await wal.replay().toArray()).map(({ data }) => data)).toEqual([{ number: '1', shop: 'main' }])
+  })
+
   it.each([
     ['C-1', 'c-1'],
     ['c-1', 'C-1'],
