@@ -49,9 +49,16 @@ it("prints the ratio of the README's two medians, although the rounds pair diffe
 it('shows the best peer in the README, with the caveats of the run', () => {
   const samples = { 'walrus-wal': [19, 20, 21], slow: [1, 2, 3], fast: [38, 40, 42] }
   const results = [{ name: 'logs-lone', unit: 'entries/s', samples }]
-  const [table, notes] = readmeSection({ node: '24.1.0', scale: 1, wasBusy: true, results })
+  const [table, notes] = readmeSection({ node: '24.1.0', machine: 'Linux', scale: 1, wasBusy: true, results })
   expect(table).toMatch(/one caller, synchronous in the peer \(entries\/s\) \| 20 \| fast: 40 \| 2× slower \|$/)
-  expect(notes).toMatch(/^Medians on Node.js 24,.*\n.*unreliable.*$/)
+  expect(notes).toMatch(/^Medians on Node.js 24,.*\nMeasured on Linux\.\n.*unreliable.*$/)
+})
+
+it('shows a time in the README as seconds', () => {
+  const results = [{ name: 'payments-unique', unit: 'ms CPU', samples: { 'walrus-wal': [8800], SQLite: [4400] } }]
+  expect(readmeSection({ node: '24.1.0', scale: 1, results })[0]).toContain(
+    '(s CPU) | 8.8 | SQLite: 4.4 | 2× the CPU |',
+  )
 })
 
 it('has one stored run, with every published workload and no other', () => {

@@ -51,7 +51,7 @@ export const PUBLISHED = Object.values(SECTIONS).flat()
 export const README_ROWS = {
   'unique-random': 'A pipeline with `uniqueBy`, for each of a million lines with random ids',
   'payments-unique': 'The program of "Record a stream", for a million payments with rising ids',
-  'logs-callers': 'Durable appends from 64 callers',
+  'append-100-writers': 'Durable appends from 100 callers',
   'logs-lone': 'Durable appends from one caller, synchronous in the peer',
   'service-memory': 'Peak memory of a whole service, after 5,000 uploads',
 }
