@@ -1,4 +1,4 @@
-import { waitForClock } from '../codec/encodings/generated.js'
+import { waitForClock } from '../codec/encodings/conversion.js'
 import type { LogControl } from '../core/backend/writer.js'
 import { refusedResult, refusePromise } from '../core/callbacks.js'
 import { WalError } from '../core/errors.js'

@@ -2,7 +2,8 @@
 
 import { systemClock } from '../../util/clock.js'
 import { aligned } from './aligned.js'
-import { attempt, copyOf, differences, FAILED, isContainer, isSameAt, type Path, setAt, valueAt } from './json-tree.js'
+import { waitForClock } from './conversion.js'
+import { attempt, copyOf, differences, FAILED, isSameAt, type Path, valueAt, withValues } from './json-tree.js'
 import { rejectedPaths } from './schema-issues.js'
 
 /**
@@ -94,15 +95,6 @@ function convertedFields(source: unknown, sent: unknown): unknown[] {
   })
 }
 
-/** Copies `record`, with the values that `from` has at these paths. */
-export function withValues(record: unknown, paths: readonly Path[], from: unknown): unknown {
-  let copy = copyOf(record)
-  for (const path of paths)
-    if (path.length === 0 || isContainer(valueAt(copy, path.slice(0, -1))))
-      copy = setAt(copy, path, valueAt(from, path))
-  return copy
-}
-
 const SECOND_MS = 1000
 const MINUTE_MS = 60_000
 const UNITS_MS = [1, SECOND_MS, MINUTE_MS, 60 * MINUTE_MS, 24 * 60 * MINUTE_MS]
@@ -115,11 +107,4 @@ function isTimeOf(now: number, value: unknown): boolean {
   const cuts = UNITS_MS.flatMap(unit => [now - (now % unit), localNow - (localNow % unit)])
   // Seconds can also be rounded up.
   return [...cuts, Math.ceil(now / SECOND_MS) * SECOND_MS].some(time => times.includes(time))
-}
-
-const CLOCK_STEP_MS = 2
-
-/** Blocks until Date.now() has changed, because encoding is synchronous. Callers keep this rare. */
-export function waitForClock(): void {
-  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, CLOCK_STEP_MS)
 }

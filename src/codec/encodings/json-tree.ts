@@ -54,7 +54,7 @@ function fieldOf(value: unknown, key: string | number): unknown {
 }
 
 /** Modifies and returns `root`, unless the path is empty. Undefined deletes the field. The parent must be a container. */
-export function setAt(root: unknown, path: Path, value: unknown): unknown {
+function setAt(root: unknown, path: Path, value: unknown): unknown {
   const key = path.at(-1)
   if (key === undefined) return value
   const parent = valueAt(root, path.slice(0, -1)) as Container
@@ -62,6 +62,15 @@ export function setAt(root: unknown, path: Path, value: unknown): unknown {
   // An assignment to __proto__ would replace the prototype.
   else Object.defineProperty(parent, key, { value, enumerable: true, writable: true, configurable: true })
   return root
+}
+
+/** Copies `record`, with the values that `from` has at these paths. */
+export function withValues(record: unknown, paths: readonly Path[], from: unknown): unknown {
+  let copy = copyOf(record)
+  for (const path of paths)
+    if (path.length === 0 || isContainer(valueAt(copy, path.slice(0, -1))))
+      copy = setAt(copy, path, valueAt(from, path))
+  return copy
 }
 
 /** Returns the path of each scalar, instance or whole container that differs. */
