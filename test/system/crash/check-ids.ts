@@ -23,10 +23,11 @@ export async function checkIds(
     })
     if (found === undefined || bounds() !== before) continue
 
-    // The oracle predicts no versions once a head truncation has failed.
     const history = [...accepted.values()].filter(({ key, index }) => key === id && index <= wal.committedIndex)
-    const expected = history.some(({ index }) => index >= wal.firstIndex) ? history.length : 0
-    if (found !== expected)
+    const newest = history.findLast(({ index }) => index >= wal.firstIndex)
+    // A key restarts at 1 once its entries are removed. After a failed head truncation, the oracle cannot tell if they were.
+    const expected = newest === undefined ? [0] : newest.version ? [newest.version] : [1, history.length]
+    if (!expected.includes(found))
       throw new Violation(`a log that is ${wal.status} with ${before} has version ${found} of ${id}, not ${expected}`)
   }
 }
