@@ -71,6 +71,8 @@ describe.each(Object.entries(FEEDS))('a list that is the first line of %s', (nam
       const { source, outcome } = await startFeed(feed, wal)
       source.destroy(new Error('reset'))
       expect(await outcome).toMatchObject({ message: 'reset' })
+      // In Node.js 20, pipeline() rejects without waiting for its last stream to close, and so before any line commits.
+      if (process.versions.node.startsWith('20.')) await expect.poll(() => storedData(wal)).toHaveLength(1)
       expect(await storedData(wal)).toEqual([LIST])
     })
   })
