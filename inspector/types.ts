@@ -1,4 +1,4 @@
-import type { RecoveryReport, WalStats, WriterInfo } from '../src/core/types/reports.js'
+import type { RecoveryReport, WalStats, WriterInfo } from '../src/common/types/reports.js'
 import type { consumerReport } from '../src/extensions/admin/consumer-report.js'
 import type { Forecast } from '../src/extensions/inspector/forecast.js'
 import type { FullLog } from '../src/extensions/inspector/fullness.js'

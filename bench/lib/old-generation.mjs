@@ -1,6 +1,6 @@
 // Imports a file of readings, reads it in three ways, and prints the MiB that have entered V8's old generation meanwhile.
 // Each pass forces a minor GC during its first chunk, which a real program meets by chance. If the pass creates an object
-// literal for each entry, V8 then allocates all later ones in the old generation. See createEntry() in src/core/entry.ts.
+// literal for each entry, V8 then allocates all later ones in the old generation. See createEntry() in src/common/entry.ts.
 import assert from 'node:assert/strict'
 import { createReadStream } from 'node:fs'
 import { finished, pipeline } from 'node:stream/promises'

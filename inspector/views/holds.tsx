@@ -1,6 +1,6 @@
 import { useState } from 'preact/hooks'
+import type { HoldReport } from '../../src/engine/hold-advice.js'
 import { keepsLogFull } from '../../src/extensions/admin/held-space.js'
-import type { HoldReport } from '../../src/log/hold-advice.js'
 import { Alert } from '../components.jsx'
 import { formatCount } from '../format.js'
 import type { State } from '../types.js'

@@ -1,6 +1,6 @@
 import { useEffect, useState } from 'preact/hooks'
+import type { HoldReport } from '../../src/engine/hold-advice.js'
 import { withReader } from '../../src/extensions/admin/held-space.js'
-import type { HoldReport } from '../../src/log/hold-advice.js'
 import { errorMessage, get } from '../api.js'
 import type { State } from '../types.js'
 

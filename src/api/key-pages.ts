@@ -1,7 +1,7 @@
-import type { ReadableLog } from '../core/backend/log.js'
-import { isDeletion } from '../core/deletions.js'
-import type { IndexBounds } from '../core/keys.js'
-import type { EntryMetadata } from '../core/types/entries.js'
+import type { ReadableLog } from '../common/backend/log.js'
+import { isDeletion } from '../common/deletions.js'
+import type { IndexBounds } from '../common/keys.js'
+import type { EntryMetadata } from '../common/types/entries.js'
 import { bisect } from '../util/arrays.js'
 import { systemClock } from '../util/clock.js'
 

@@ -4,7 +4,7 @@
  * The hint only adds entries that are known to be done. Every function here may therefore drop it or make it end
  * earlier, which repeats entries. None may remove a head and keep the end, which would skip the entries of that key.
  */
-import { type Hint, isPosition, type LogEpoch, type Position, positionAt, survivingIndex } from '../core/position.js'
+import { type Hint, isPosition, type LogEpoch, type Position, positionAt, survivingIndex } from '../common/position.js'
 import { either, isCount, listOf, shapeOf } from '../util/shape.js'
 
 const hasHintShape = /* @__PURE__ */ shapeOf<Hint>({

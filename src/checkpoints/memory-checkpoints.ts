@@ -1,4 +1,4 @@
-import type { CheckpointRecord, CheckpointStore, StoredCheckpoint } from '../core/backend/checkpoint-store.js'
+import type { CheckpointRecord, CheckpointStore, StoredCheckpoint } from '../common/backend/checkpoint-store.js'
 
 /** Checkpoints that no other process sees, and that end with the log object. */
 export class MemoryCheckpoints implements CheckpointStore {

@@ -1,10 +1,10 @@
 /* Converts between a stored checkpoint and the errors and status that are reported for its consumer. */
 
-import type { StoredFailure } from '../core/backend/checkpoint-store.js'
-import { describeError, isError, WalError } from '../core/errors.js'
-import { ifCopied, type Position } from '../core/position.js'
-import type { ConsumerInfo } from '../core/types/consumers.js'
-import { show } from '../core/validate.js'
+import type { StoredFailure } from '../common/backend/checkpoint-store.js'
+import { describeError, isError, WalError } from '../common/errors.js'
+import { ifCopied, type Position } from '../common/position.js'
+import type { ConsumerInfo } from '../common/types/consumers.js'
+import { show } from '../common/validate.js'
 
 /** `index` is given if the consumer is about to resume from that checkpoint. */
 export function foreignCheckpointError(location: string, index?: number): WalError {

@@ -1,4 +1,4 @@
-import { WalError } from '../core/errors.js'
+import { WalError } from '../common/errors.js'
 
 /**
  * Throws WAL_UNSUPPORTED on a big-endian CPU. The stored formats are little-endian, and the codec accesses them through

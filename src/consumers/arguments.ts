@@ -1,10 +1,10 @@
 /* The checks and errors that the calls which take a consumer's name have in common. */
 
 import { isConsumerName } from '../checkpoints/name.js'
-import { WalError } from '../core/errors.js'
-import type { ConsumerWaitOptions } from '../core/types/consumers.js'
-import { checkArgument, checkOptions, type OptionRule, rules } from '../core/validate.js'
-import { retiringAdvice } from '../core/view-advice.js'
+import { WalError } from '../common/errors.js'
+import type { ConsumerWaitOptions } from '../common/types/consumers.js'
+import { checkArgument, checkOptions, type OptionRule, rules } from '../common/validate.js'
+import { retiringAdvice } from '../common/view-advice.js'
 
 const nameRule: OptionRule = {
   must: 'be 1 to 128 characters from A-Z a-z 0-9 . _ - and not start with a dot',

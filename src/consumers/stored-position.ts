@@ -1,8 +1,8 @@
 import { foreignCheckpointError } from '../checkpoints/status.js'
-import type { CheckpointReader, ConsumerPosition } from '../core/backend/checkpoint-store.js'
-import type { ReadableLog } from '../core/backend/log.js'
-import type { History } from '../core/history.js'
-import { divergedError, divergenceAt } from '../core/position.js'
+import type { CheckpointReader, ConsumerPosition } from '../common/backend/checkpoint-store.js'
+import type { ReadableLog } from '../common/backend/log.js'
+import type { History } from '../common/history.js'
+import { divergedError, divergenceAt } from '../common/position.js'
 
 /** Reads a checkpoint without creating a consumer. `loss` is set if this log cannot continue from it. */
 export function loadPosition(

@@ -1,7 +1,7 @@
-import type { OpenConsumer, ViewFailure, ViewHold } from '../core/internals.js'
-import { lacksDescriptor } from '../core/shortage.js'
-import { isClosing, isWorking } from '../core/status.js'
-import type { WalConsumer } from '../core/types/consumers.js'
+import type { OpenConsumer, ViewFailure, ViewHold } from '../common/internals.js'
+import { lacksDescriptor } from '../common/shortage.js'
+import { isClosing, isWorking } from '../common/status.js'
+import type { WalConsumer } from '../common/types/consumers.js'
 import { bestEffort } from '../util/promises.js'
 import { type ConsumerState, DEFAULT_STALL_TIMEOUT_MS } from './state/state.js'
 

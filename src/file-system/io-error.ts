@@ -1,4 +1,4 @@
-import { isError, reasonOf, WalError } from '../core/errors.js'
+import { isError, reasonOf, WalError } from '../common/errors.js'
 import { isMissing, isNoSpace } from './errno.js'
 import { platformRules } from './platform.js'
 import { isHeldOpen } from './rename.js'

@@ -1,4 +1,4 @@
-import type { FileSystem } from '../core/backend/file-system.js'
+import type { FileSystem } from '../common/backend/file-system.js'
 
 /**
  * Throws ELOOP if a subdirectory of a log is a symbolic link, which would let whoever can write the log's directory

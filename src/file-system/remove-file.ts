@@ -1,4 +1,4 @@
-import type { FileSystem } from '../core/backend/file-system.js'
+import type { FileSystem } from '../common/backend/file-system.js'
 import { isMissing } from './errno.js'
 
 /** Unlinks `path`. Resolves to false if it did not exist. */

@@ -1,5 +1,5 @@
 import { dirname } from 'node:path'
-import type { FileSystem } from '../core/backend/file-system.js'
+import type { FileSystem } from '../common/backend/file-system.js'
 import { bestEffort } from '../util/promises.js'
 import { errnoOf } from './errno.js'
 import { isHeldOpen, renameFile } from './rename.js'

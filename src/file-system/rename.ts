@@ -2,10 +2,10 @@
  * Renames on a system that cannot replace an open file (Windows). On any other, each function is a single rename.
  *
  * Readers in this process are asked to close the target. Those in other processes close an idle file by themselves (see
- * file-log/reading/segment-files.ts), and antivirus programs hold a new file only briefly, so a refusal is retried.
+ * file-backend/reading/segment-files.ts), and antivirus programs hold a new file only briefly, so a refusal is retried.
  */
 import { basename } from 'node:path'
-import type { FileSystem } from '../core/backend/file-system.js'
+import type { FileSystem } from '../common/backend/file-system.js'
 import { settlesWithin, systemClock } from '../util/clock.js'
 import { sleep } from '../util/timers.js'
 

@@ -3,8 +3,8 @@
  * nothing, and all work happens one level below, in SCRATCH_NAME. Nothing else is ever deleted with its contents.
  */
 
-import type { FileSystem } from '../core/backend/file-system.js'
-import { WalError } from '../core/errors.js'
+import type { FileSystem } from '../common/backend/file-system.js'
+import { WalError } from '../common/errors.js'
 import { succeeds } from '../util/promises.js'
 import { SCRATCH_NAME } from './root.js'
 

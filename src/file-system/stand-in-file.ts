@@ -1,4 +1,4 @@
-import type { File } from '../core/backend/file-system.js'
+import type { File } from '../common/backend/file-system.js'
 
 interface Content {
   size: number

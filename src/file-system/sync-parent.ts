@@ -1,5 +1,5 @@
 import { dirname } from 'node:path'
-import type { FileSystem } from '../core/backend/file-system.js'
+import type { FileSystem } from '../common/backend/file-system.js'
 import { withoutOverrides } from '../util/overrides.js'
 import { bestEffort, succeeds } from '../util/promises.js'
 import { prepareDirectorySync, syncDirectory } from './sync-directory.js'

@@ -1,4 +1,4 @@
-import type { File, FileSystem } from '../core/backend/file-system.js'
+import type { File, FileSystem } from '../common/backend/file-system.js'
 import { removeIfExists } from './remove-file.js'
 
 const MAX_ATTEMPTS = 100

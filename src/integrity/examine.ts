@@ -1,5 +1,5 @@
-import type { FileSystem } from '../core/backend/file-system.js'
-import type { VerifyOptions } from '../core/types/reports.js'
+import type { FileSystem } from '../common/backend/file-system.js'
+import type { VerifyOptions } from '../common/types/reports.js'
 import { type Lineage, traceLineage } from './lineage.js'
 import { linkFindings } from './lost-range.js'
 import { type Survey, surveyLog } from './survey.js'

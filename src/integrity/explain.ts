@@ -1,6 +1,6 @@
-import type { FileSystem } from '../core/backend/file-system.js'
-import { WalError } from '../core/errors.js'
-import type { Finding } from '../core/types/reports.js'
+import type { FileSystem } from '../common/backend/file-system.js'
+import { WalError } from '../common/errors.js'
+import type { Finding } from '../common/types/reports.js'
 import { examineLog } from './examine.js'
 
 /**

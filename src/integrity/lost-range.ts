@@ -1,4 +1,4 @@
-import type { Finding } from '../core/types/reports.js'
+import type { Finding } from '../common/types/reports.js'
 import type { LinkFinding } from '../segments/catalog/links.js'
 import type { Lineage } from './lineage.js'
 import type { Survey } from './survey.js'

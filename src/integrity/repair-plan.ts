@@ -1,6 +1,6 @@
 import type { SegmentHeader } from '../codec/record/format.js'
-import { sizes } from '../core/tuning.js'
-import type { Finding, RepairReport } from '../core/types/reports.js'
+import { sizes } from '../common/tuning.js'
+import type { Finding, RepairReport } from '../common/types/reports.js'
 import type { Corruption } from '../segments/reading/audit.js'
 import { maximum } from '../util/arrays.js'
 import type { Lineage } from './lineage.js'

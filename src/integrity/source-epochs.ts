@@ -1,6 +1,6 @@
 import type { Epoch, Format } from '../codec/record/format.js'
-import type { FileSystem } from '../core/backend/file-system.js'
-import { survivingIndex } from '../core/position.js'
+import type { FileSystem } from '../common/backend/file-system.js'
+import { survivingIndex } from '../common/position.js'
 import { mergeEpochs } from '../segments/model/epoch.js'
 import { readEpochs } from '../segments/reading/epoch-records.js'
 import { maximum } from '../util/arrays.js'

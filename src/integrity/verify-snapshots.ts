@@ -1,5 +1,5 @@
-import type { FileSystem } from '../core/backend/file-system.js'
-import type { LogHistory } from '../core/position.js'
+import type { FileSystem } from '../common/backend/file-system.js'
+import type { LogHistory } from '../common/position.js'
 import { findLostViews, type LogOfViews, readViewHolds, type StoredViews } from '../segments/snapshots/lost-views.js'
 import { type OnBytes, OpenSnapshots } from '../segments/snapshots/open-snapshots.js'
 import { withClosing } from '../util/promises.js'

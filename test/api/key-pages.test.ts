@@ -1,5 +1,5 @@
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { internalsOf } from '../../src/core/internals.js'
+import { internalsOf } from '../../src/common/internals.js'
 import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { text, type Wal } from '../../src/index.js'
 import { systemClock } from '../../src/util/clock.js'

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { internalsOf } from '../../src/core/internals.js'
+import { internalsOf } from '../../src/common/internals.js'
 import { health } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
 

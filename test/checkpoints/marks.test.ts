@@ -1,6 +1,6 @@
 // What all backends share is in test/contract/holds-suite.ts.
 import { describe, expect, it, vi } from 'vitest'
-import { internalsOf } from '../../src/core/internals.js'
+import { internalsOf } from '../../src/common/internals.js'
 import { copyWal, repairWal, trimWal } from '../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { followWal, health, openWal, text } from '../../src/index.js'

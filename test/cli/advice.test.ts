@@ -1,6 +1,6 @@
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import { shipperName } from '../../src/core/hold-kind.js'
+import { shipperName } from '../../src/common/hold-kind.js'
 import { directoryStore, shipWal } from '../../src/extensions/ship/index.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import { openWal, text } from '../../src/index.js'

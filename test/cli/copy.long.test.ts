@@ -1,7 +1,7 @@
 import { cpSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { pipeline } from 'node:stream/promises'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
-import { internalsOf } from '../../src/core/internals.js'
+import { internalsOf } from '../../src/common/internals.js'
 import { inspectWal } from '../../src/extensions/admin/index.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import { json, openWal, type Wal } from '../../src/index.js'

@@ -1,6 +1,6 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
-import { classifyLastLine } from '../../src/cli/last-line.js'
+import { classifyLastLine } from '../../src/cli/support/last-line.js'
 import { inspectWal } from '../../src/extensions/admin/index.js'
 import { json } from '../../src/index.js'
 import { indexes, useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'

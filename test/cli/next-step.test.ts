@@ -271,7 +271,7 @@ describe('the runbook', () => {
 
   it('has every section that info links to', () => {
     const anchors = RUNBOOK.match(/(?<=^## ).*/gm)!.map(heading => heading.toLowerCase().replaceAll(' ', '-'))
-    const linked = readProjectFile('src/cli/next-step.ts').match(/(?<=')[a-z]+(-[a-z]+){2,}(?=')/g)!
+    const linked = readProjectFile('src/cli/support/next-step.ts').match(/(?<=')[a-z]+(-[a-z]+){2,}(?=')/g)!
     expect(anchors).toEqual(expect.arrayContaining(linked))
   })
 

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { archiveAge, entryFilter, time } from '../../src/cli/parse.js'
+import { archiveAge, entryFilter, time } from '../../src/cli/support/parse.js'
 import { json } from '../../src/index.js'
 import { walrus } from '../helpers/cli/in-process.js'
 

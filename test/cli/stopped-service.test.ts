@@ -1,7 +1,7 @@
 // What `info` says once the service has ended, and after each change that an operator makes then.
 import { cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { openWriter } from '../../src/cli/open.js'
+import { openWriter } from '../../src/cli/support/open.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import { readWriterReport } from '../../src/segments/follower/writer-info.js'
 import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'

@@ -14,7 +14,7 @@ import {
   type Manifest,
 } from '../../src/codec/metadata/manifest.js'
 import type { Format, SegmentHeader } from '../../src/codec/record/format.js'
-import { WalError } from '../../src/core/errors.js'
+import { WalError } from '../../src/common/errors.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { TwoSlotFile } from '../../src/file-system/two-slot-file.js'
 import { walkEntries } from '../../src/integrity/salvage.js'

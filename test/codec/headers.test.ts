@@ -3,8 +3,8 @@ import { allocateMemory, EntryPositions, startScan, type Window } from '../../sr
 import { createFormat } from '../../src/codec/create-format.js'
 import { FLAG_ENDS_BATCH, FLAG_HAS_HEADERS, type FormatName } from '../../src/codec/record/format.js'
 import { storedPayload } from '../../src/codec/record/stored-payload.js'
-import { encodeHeaders } from '../../src/core/entry.js'
-import { WalError } from '../../src/core/errors.js'
+import { encodeHeaders } from '../../src/common/entry.js'
+import { WalError } from '../../src/common/errors.js'
 import { headerFor } from '../helpers/segments/segment-bytes.js'
 
 const OVERSIZED_LENGTH = Buffer.from([200, 0, 0, 0, 0x7b, 0x7d])

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import { createFormat } from '../../src/codec/create-format.js'
 import type { Format, FormatName } from '../../src/codec/record/format.js'
-import type { Entry } from '../../src/core/types/entries.js'
+import type { Entry } from '../../src/common/types/entries.js'
 import { Segment } from '../../src/segments/model/segment.js'
 import {
   ScanFailure,

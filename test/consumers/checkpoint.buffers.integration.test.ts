@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { readCheckpoint } from '../../src/checkpoints/checkpoint-file.js'
-import type { WalOptions } from '../../src/core/types/opening.js'
+import type { WalOptions } from '../../src/common/types/opening.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import type { SimulatedOperation } from '../../src/extensions/testing/simulation/operation.js'
 import { fill, open, runUntil } from '../helpers/consumers/logs.js'

@@ -1,10 +1,10 @@
 // Reading, seeking and waiting, apart from the rules of delivery.
 
 import { describe, expect, it, vi } from 'vitest'
+import type { WalConsumer } from '../../src/common/types/consumers.js'
+import type { Wal } from '../../src/common/types/log.js'
+import type { Chunk } from '../../src/common/types/reading.js'
 import { ReadPosition } from '../../src/consumers/state/position.js'
-import type { WalConsumer } from '../../src/core/types/consumers.js'
-import type { Wal } from '../../src/core/types/log.js'
-import type { Chunk } from '../../src/core/types/reading.js'
 import { inspectWal } from '../../src/extensions/admin/inspect.js'
 import type { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import { fill, indexes, open, range, readUntil, runUntil } from '../helpers/consumers/logs.js'

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { internalsOf } from '../../src/core/internals.js'
+import { internalsOf } from '../../src/common/internals.js'
 import { followWal, openWal, text, type WalFollower } from '../../src/index.js'
 import { fill, open, range } from '../helpers/consumers/logs.js'
 import { walError } from '../helpers/waiting.js'

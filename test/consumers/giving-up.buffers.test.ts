@@ -2,9 +2,9 @@
 
 import { describe, expect, it } from 'vitest'
 import { json } from '../../src/codec/encodings/encoding.js'
-import type { RunOptions } from '../../src/core/types/consumers.js'
-import type { Entry } from '../../src/core/types/entries.js'
-import type { Chunk } from '../../src/core/types/reading.js'
+import type { RunOptions } from '../../src/common/types/consumers.js'
+import type { Entry } from '../../src/common/types/entries.js'
+import type { Chunk } from '../../src/common/types/reading.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import { fill, indexes, open, range, runUntil } from '../helpers/consumers/logs.js'
 import { filled, keep, recordingLogger, start } from '../helpers/consumers/runs.js'

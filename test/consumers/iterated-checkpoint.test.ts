@@ -1,7 +1,7 @@
 import { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { describe, expect, it } from 'vitest'
-import type { Entry } from '../../src/core/types/entries.js'
+import type { Entry } from '../../src/common/types/entries.js'
 import { fill, open, runUntil } from '../helpers/consumers/logs.js'
 import { turns, walError } from '../helpers/waiting.js'
 

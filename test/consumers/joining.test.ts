@@ -1,6 +1,6 @@
 // What happens to the log or the consumer while a run extends a chunk of its backlog.
 import { describe, expect, it } from 'vitest'
-import { internalsOf } from '../../src/core/internals.js'
+import { internalsOf } from '../../src/common/internals.js'
 import type { RunOptions, Wal, WalConsumer } from '../../src/index.js'
 import { SteadySource } from '../helpers/consumers/steady-source.js'
 import { openLog } from '../helpers/open-log.js'

@@ -1,6 +1,6 @@
 import { once } from 'node:events'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import type { Wal } from '../../src/core/types/log.js'
+import type { Wal } from '../../src/common/types/log.js'
 import { SegmentStore } from '../../src/segments/writing/segment-store.js'
 import { deferred } from '../../src/util/waiters.js'
 import { fill, open, range, runUntil } from '../helpers/consumers/logs.js'

@@ -1,7 +1,7 @@
 // 'retry' repeats the same chunk after a backoff. Only a timeout, 'skip' and 'dead-letter' halve it.
 
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import type { RunOptions } from '../../src/core/types/consumers.js'
+import type { RunOptions } from '../../src/common/types/consumers.js'
 import { range } from '../helpers/consumers/logs.js'
 import { filled, outage, quickly, retryOnce, start, withBatches, withUndecodable } from '../helpers/consumers/runs.js'
 import { ManualClock } from '../helpers/manual-clock.js'

@@ -1,8 +1,8 @@
 // While a sink fails, the retries of a concurrent run do not grow with the backlog, and failing keys starve no others.
 
 import { describe, expect, it } from 'vitest'
-import type { RunOptions } from '../../src/core/types/consumers.js'
-import type { Entry } from '../../src/core/types/entries.js'
+import type { RunOptions } from '../../src/common/types/consumers.js'
+import type { Entry } from '../../src/common/types/entries.js'
 import { range } from '../helpers/consumers/logs.js'
 import { filled } from '../helpers/consumers/runs.js'
 import { ManualClock } from '../helpers/manual-clock.js'

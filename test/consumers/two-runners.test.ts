@@ -3,7 +3,7 @@
 import { expect, it } from 'vitest'
 import { text } from '../../src/codec/encodings/encoding.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
-import { followWal } from '../../src/file-log/follow.js'
+import { followWal } from '../../src/file-backend/follow.js'
 import { keep, recordingLogger } from '../helpers/consumers/runs.js'
 import { openLog } from '../helpers/open-log.js'
 import { until, walError } from '../helpers/waiting.js'

@@ -1,9 +1,9 @@
 // A call succeeds or fails as a whole.
 
 import { describe, expect, it, vi } from 'vitest'
-import type { RunOptions, WalConsumer } from '../../src/core/types/consumers.js'
-import type { Wal } from '../../src/core/types/log.js'
-import type { Chunk } from '../../src/core/types/reading.js'
+import type { RunOptions, WalConsumer } from '../../src/common/types/consumers.js'
+import type { Wal } from '../../src/common/types/log.js'
+import type { Chunk } from '../../src/common/types/reading.js'
 import { fill, open, range, runUntil } from '../helpers/consumers/logs.js'
 import { filled } from '../helpers/consumers/runs.js'
 import { ManualClock } from '../helpers/manual-clock.js'

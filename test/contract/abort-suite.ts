@@ -1,6 +1,6 @@
 import { getEventListeners } from 'node:events'
 import { describe, expect, test } from 'vitest'
-import type { Wal } from '../../src/core/types/log.js'
+import type { Wal } from '../../src/common/types/log.js'
 import { abortWait, countRetained } from '../helpers/garbage.js'
 import {
   collectData,

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import { bytes, json, text } from '../../src/codec/encodings/encoding.js'
-import type { Encoding } from '../../src/core/types/entries.js'
-import type { Wal } from '../../src/core/types/log.js'
+import type { Encoding } from '../../src/common/types/entries.js'
+import type { Wal } from '../../src/common/types/log.js'
 import {
   appendEach,
   collectData,

@@ -2,8 +2,8 @@ import { once } from 'node:events'
 import { finished } from 'node:stream/promises'
 import { lastValueFrom, Subject } from 'rxjs'
 import { describe, expect, test } from 'vitest'
-import type { Entry } from '../../src/core/types/entries.js'
-import type { Wal } from '../../src/core/types/log.js'
+import type { Entry } from '../../src/common/types/entries.js'
+import type { Wal } from '../../src/common/types/log.js'
 import { appendTo } from '../../src/rxjs.js'
 import {
   collectData,

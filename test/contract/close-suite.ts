@@ -2,8 +2,8 @@ import { once } from 'node:events'
 import { finished } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
 import { bytes } from '../../src/codec/encodings/encoding.js'
-import { sizes } from '../../src/core/tuning.js'
-import type { Wal } from '../../src/core/types/log.js'
+import { sizes } from '../../src/common/tuning.js'
+import type { Wal } from '../../src/common/types/log.js'
 import type { File } from '../../src/extensions/testing/index.js'
 import {
   collectData,

@@ -1,7 +1,7 @@
 import { getEventListeners } from 'node:events'
 import { describe, expect, test } from 'vitest'
 import { json, text } from '../../src/codec/encodings/encoding.js'
-import type { Cursor } from '../../src/core/types/reading.js'
+import type { Cursor } from '../../src/common/types/reading.js'
 import type { OpenLog } from '../helpers/controlled-log.js'
 import { replay, tail } from '../helpers/readers/backend-reads.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
-import type { LogBackend } from '../../src/core/backend/log.js'
-import { internalsOf } from '../../src/core/internals.js'
-import type { Wal } from '../../src/core/types/log.js'
+import type { LogBackend } from '../../src/common/backend/log.js'
+import { internalsOf } from '../../src/common/internals.js'
+import type { Wal } from '../../src/common/types/log.js'
 import { collectData, type FixtureFactory, fileLogTest } from '../helpers/log-fixture.js'
 import { walError } from '../helpers/waiting.js'
 

@@ -1,7 +1,7 @@
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
-import type { EntryOptions } from '../../src/core/types/entries.js'
+import type { EntryOptions } from '../../src/common/types/entries.js'
 import { collectEntries, type FixtureFactory } from '../helpers/log-fixture.js'
 import { walError } from '../helpers/waiting.js'
 

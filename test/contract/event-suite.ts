@@ -1,7 +1,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import type { WalEvents } from '../../src/core/types/events.js'
-import type { Wal } from '../../src/core/types/log.js'
+import type { WalEvents } from '../../src/common/types/events.js'
+import type { Wal } from '../../src/common/types/log.js'
 import { fileLogTest, fill, type SimulatedFixtureFactory } from '../helpers/log-fixture.js'
 import { turns, until, walError } from '../helpers/waiting.js'
 

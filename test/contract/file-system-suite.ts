@@ -1,6 +1,6 @@
 import { normalize } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
-import type { File, FileSystem } from '../../src/core/backend/file-system.js'
+import type { File, FileSystem } from '../../src/common/backend/file-system.js'
 import { lockOwnerText, readLockOwner } from '../../src/file-system/lock/record.js'
 import { IS_WINDOWS, posixError } from '../helpers/platform.js'
 

@@ -1,8 +1,8 @@
 import { runInNewContext } from 'node:vm'
 import { describe, expect, test } from 'vitest'
 import { bytes, json } from '../../src/codec/encodings/encoding.js'
-import type { Entry } from '../../src/core/types/entries.js'
-import type { Wal } from '../../src/core/types/log.js'
+import type { Entry } from '../../src/common/types/entries.js'
+import type { Wal } from '../../src/common/types/log.js'
 import { collectEntries, type FixtureFactory, range } from '../helpers/log-fixture.js'
 import { rejection, walError } from '../helpers/waiting.js'
 

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { internalsOf } from '../../src/core/internals.js'
+import { internalsOf } from '../../src/common/internals.js'
 import { aggregates, type Wal } from '../../src/index.js'
 import { consumerAt, KEEP_HELD } from '../helpers/consumers/keep-held.js'
 import { type FixtureFactory, fill } from '../helpers/log-fixture.js'

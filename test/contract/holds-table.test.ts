@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { readHolds } from '../../src/file-log/stored-holds.js'
+import { readHolds } from '../../src/file-backend/retention/stored-holds.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import { health, snapshotStore } from '../../src/index.js'
 import { scanLog } from '../../src/rxjs.js'

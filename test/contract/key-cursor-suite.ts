@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { Wal } from '../../src/core/types/log.js'
+import type { Wal } from '../../src/common/types/log.js'
 import { collectData, collectIndexes, range, type SimulatedFixtureFactory } from '../helpers/log-fixture.js'
 import { until, walError } from '../helpers/waiting.js'
 

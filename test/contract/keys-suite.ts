@@ -1,8 +1,8 @@
 import { firstValueFrom, toArray } from 'rxjs'
 import { describe, expect, test } from 'vitest'
-import type { Entry } from '../../src/core/types/entries.js'
-import type { Wal } from '../../src/core/types/log.js'
-import type { ReplayOptions } from '../../src/core/types/reading.js'
+import type { Entry } from '../../src/common/types/entries.js'
+import type { Wal } from '../../src/common/types/log.js'
+import type { ReplayOptions } from '../../src/common/types/reading.js'
 import { observe } from '../../src/rxjs.js'
 import {
   collectChunks,

@@ -1,7 +1,7 @@
-import type { LogBackend } from '../../src/core/backend/log.js'
-import { internalsOf } from '../../src/core/internals.js'
-import type { EntryInput } from '../../src/core/types/entries.js'
-import { Admission } from '../../src/log/writing/admission.js'
+import type { LogBackend } from '../../src/common/backend/log.js'
+import { internalsOf } from '../../src/common/internals.js'
+import type { EntryInput } from '../../src/common/types/entries.js'
+import { Admission } from '../../src/engine/writing/admission.js'
 import type { SimulatedFixtureFactory } from '../helpers/log-fixture.js'
 
 const key = 'only'

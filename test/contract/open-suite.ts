@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import { bytes, json, text } from '../../src/codec/encodings/encoding.js'
-import type { WalErrorCode } from '../../src/core/errors.js'
-import type { WalOptions } from '../../src/core/types/opening.js'
+import type { WalErrorCode } from '../../src/common/errors.js'
+import type { WalOptions } from '../../src/common/types/opening.js'
 import type { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { TWO_SLOT_FILE_BYTES } from '../../src/file-system/two-slot-file.js'
 import {

@@ -1,8 +1,8 @@
 import { describe, expect, test } from 'vitest'
 import { bytes, text } from '../../src/codec/encodings/encoding.js'
-import type { Encoding, Entry, EntryMetadata, Timestamp } from '../../src/core/types/entries.js'
-import type { Wal } from '../../src/core/types/log.js'
-import type { From } from '../../src/core/types/reading.js'
+import type { Encoding, Entry, EntryMetadata, Timestamp } from '../../src/common/types/entries.js'
+import type { Wal } from '../../src/common/types/log.js'
+import type { From } from '../../src/common/types/reading.js'
 import {
   collectChunks,
   collectData,

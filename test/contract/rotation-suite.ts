@@ -1,8 +1,8 @@
 import { Subject } from 'rxjs'
 import { describe, expect, test } from 'vitest'
 import { bytes } from '../../src/codec/encodings/encoding.js'
-import type { Wal } from '../../src/core/types/log.js'
-import type { Trigger } from '../../src/core/types/opening.js'
+import type { Wal } from '../../src/common/types/log.js'
+import type { Trigger } from '../../src/common/types/opening.js'
 import {
   appendEach,
   collectData,

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest'
-import type { Wal } from '../../src/core/types/log.js'
-import type { Cursor } from '../../src/core/types/reading.js'
+import type { Wal } from '../../src/common/types/log.js'
+import type { Cursor } from '../../src/common/types/reading.js'
 import {
   appendEach,
   collectData,

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import type { File } from '../../src/core/backend/file-system.js'
+import type { File } from '../../src/common/backend/file-system.js'
 import { readFully, writeAllFully } from '../../src/file-system/transfer.js'
 
 const MAX_INT32 = 2 ** 31 - 1

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import type { FileSystem, Identity } from '../../src/core/backend/file-system.js'
+import type { FileSystem, Identity } from '../../src/common/backend/file-system.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { renameNoReplace } from '../../src/file-system/rename-no-replace.js'
 

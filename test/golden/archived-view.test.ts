@@ -1,7 +1,7 @@
 import { cpSync, mkdirSync, rmSync } from 'node:fs'
 import { firstValueFrom } from 'rxjs'
 import { beforeAll, beforeEach, describe, expect, it } from 'vitest'
-import { scanLog } from '../../src/event-sourcing/views/scan-log.js'
+import { scanLog } from '../../src/event-sourcing/scan-log/scan-log.js'
 import { directoryStore, shipWal } from '../../src/extensions/ship/index.js'
 import { json, type Wal } from '../../src/index.js'
 import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'

@@ -1,6 +1,6 @@
 import { statSync } from 'node:fs'
 import { resolve } from 'node:path'
-import type { File } from '../../src/core/backend/file-system.js'
+import type { File } from '../../src/common/backend/file-system.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import { withOverrides } from '../../src/util/overrides.js'
 

@@ -1,5 +1,5 @@
-import type { Log } from '../../src/core/backend/log.js'
-import type { Encoding } from '../../src/core/types/entries.js'
+import type { Log } from '../../src/common/backend/log.js'
+import type { Encoding } from '../../src/common/types/entries.js'
 
 /** An empty log whose backend is exposed, with fault injection. */
 export interface ControlledLog<T, In> {

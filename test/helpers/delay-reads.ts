@@ -1,4 +1,4 @@
-import { internalsOf } from '../../src/core/internals.js'
+import { internalsOf } from '../../src/common/internals.js'
 import { deferred } from '../../src/util/waiters.js'
 
 /** Makes the cursors that are opened from now on wait until the returned function is called. */

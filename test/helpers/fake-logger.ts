@@ -1,4 +1,4 @@
-import { ProcessWarnings } from '../../src/core/process-warnings.js'
+import { ProcessWarnings } from '../../src/common/process-warnings.js'
 import type { Logger } from '../../src/index.js'
 import { ManualClock } from './manual-clock.js'
 

@@ -1,5 +1,5 @@
-import type { Wal, WalFollower } from '../../src/core/types/log.js'
-import type { ReplayOptions } from '../../src/core/types/reading.js'
+import type { Wal, WalFollower } from '../../src/common/types/log.js'
+import type { ReplayOptions } from '../../src/common/types/reading.js'
 
 /** Appends one entry per letter, with that letter as its key. */
 export async function appendKeys(wal: Wal<string>, letters: string): Promise<void> {

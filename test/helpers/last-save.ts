@@ -1,6 +1,6 @@
 import { extendTimers } from './extend-timers.js'
 
-/** How long close() waits for a view to apply entries, and for a remote save. See src/event-sourcing/views/last-save.ts. */
+/** How long close() waits for a view to apply entries, and for a remote save. See src/event-sourcing/scan-log/last-save.ts. */
 const LIMITS_MS = [1000, 3000]
 
 /** Gives a view a minute for each step of its last save, so that a machine that stalls still saves. Restore the result. */

@@ -1,7 +1,7 @@
 import { text } from '../../src/codec/encodings/encoding.js'
-import type { Log } from '../../src/core/backend/log.js'
-import { internalsOf } from '../../src/core/internals.js'
-import type { Encoding } from '../../src/core/types/entries.js'
+import type { Log } from '../../src/common/backend/log.js'
+import { internalsOf } from '../../src/common/internals.js'
+import type { Encoding } from '../../src/common/types/entries.js'
 import { type MemoryWalOptions, openMemoryWal } from '../../src/extensions/testing/index.js'
 
 /** Opens a log on a simulated disk and exposes its backend, for tests of the layers between `Wal` and the backend. */

@@ -1,4 +1,4 @@
-import type { ReadOptions } from '../../src/core/types/reading.js'
+import type { ReadOptions } from '../../src/common/types/reading.js'
 import { SimulatedFileSystem, type SimulatedFileSystemOptions } from '../../src/extensions/testing/index.js'
 import { type BytesWal, directory, openBytes } from './open-log.js'
 

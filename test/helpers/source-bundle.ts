@@ -63,7 +63,7 @@ function hashOf(paths: string[]): string {
 }
 
 function isOfLog(path: string): boolean {
-  return !/^(extensions|cli|event-sourcing\/views)\/|rxjs/.test(withSlashes(relative(fromRoot('src'), path)))
+  return !/^(extensions|cli|event-sourcing\/scan-log)\/|rxjs/.test(withSlashes(relative(fromRoot('src'), path)))
 }
 
 /** Each module is an entry, so that a test can import any of them. */

@@ -1,5 +1,5 @@
-import type { WalErrorCode } from '../../src/core/errors.js'
-import { WalError } from '../../src/core/errors.js'
+import type { WalErrorCode } from '../../src/common/errors.js'
+import { WalError } from '../../src/common/errors.js'
 
 /** Waits for `count` event loop iterations. */
 export async function turns(count = 5): Promise<void> {

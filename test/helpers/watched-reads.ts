@@ -1,4 +1,4 @@
-import type { File, FileSystem } from '../../src/core/backend/file-system.js'
+import type { File, FileSystem } from '../../src/common/backend/file-system.js'
 
 interface Read {
   position: number

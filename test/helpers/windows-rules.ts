@@ -1,5 +1,5 @@
 import { resolve, sep } from 'node:path'
-import type { File, FileSystem, OpenMode } from '../../src/core/backend/file-system.js'
+import type { File, FileSystem, OpenMode } from '../../src/common/backend/file-system.js'
 import { withOverrides } from '../../src/util/overrides.js'
 
 export interface WindowsRules extends FileSystem {

@@ -1,6 +1,6 @@
 import { afterEach, describe, expect, it } from 'vitest'
 import { createFormat } from '../../src/codec/create-format.js'
-import { resize } from '../../src/core/tuning.js'
+import { resize } from '../../src/common/tuning.js'
 import { auditContent } from '../../src/segments/reading/audit.js'
 import { formats, headerFor } from '../helpers/segments/segment-bytes.js'
 import { runWalkInMemory, write } from '../helpers/segments/written-segment.js'

@@ -1,6 +1,6 @@
 import { randomBytes } from 'node:crypto'
 import { describe, expect, it } from 'vitest'
-import { resize } from '../../src/core/tuning.js'
+import { resize } from '../../src/common/tuning.js'
 import { backupWal, inspectWal, repairWal, trimWal, verifyWal } from '../../src/extensions/admin/index.js'
 import { bytes, followWal } from '../../src/index.js'
 import { compressed, isGzip } from '../helpers/compressed.js'

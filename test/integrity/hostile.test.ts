@@ -1,7 +1,7 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
-import type { FileSystem } from '../../src/core/backend/file-system.js'
+import type { FileSystem } from '../../src/common/backend/file-system.js'
 import { inspectWal, repairWal, verifyWal } from '../../src/extensions/admin/index.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
 import { directory, openBytes } from '../helpers/open-log.js'

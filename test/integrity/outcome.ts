@@ -1,5 +1,5 @@
-import type { WalOptions } from '../../src/core/types/opening.js'
-import type { RecoveryReport } from '../../src/core/types/reports.js'
+import type { WalOptions } from '../../src/common/types/opening.js'
+import type { RecoveryReport } from '../../src/common/types/reports.js'
 import type { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { WalError } from '../../src/index.js'
 import { openBytes } from '../helpers/open-log.js'

@@ -1,7 +1,7 @@
 import { lastValueFrom, of, Subject } from 'rxjs'
 import { expect, test, vi } from 'vitest'
 import { shareWal } from '../../src/extensions/shared/index.js'
-import { ReadSide } from '../../src/file-log/reading/read-side.js'
+import { ReadSide } from '../../src/file-backend/reading/read-side.js'
 import { type AppendableWal, type Entry, json, openWal, type Wal } from '../../src/index.js'
 import { appendTo } from '../../src/rxjs.js'
 import { tempDirectory } from '../helpers/temp-directory.js'

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { IndexRuns } from '../../src/streams/index-runs.js'
+import { IndexRuns } from '../../src/streams/writing/index-runs.js'
 import fc from '../helpers/fast-check.js'
 
 test('IndexRuns queues ascending indexes with arbitrary gaps', () => {

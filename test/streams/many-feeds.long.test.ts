@@ -1,6 +1,6 @@
 import { finished } from 'node:stream/promises'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import { TailCache } from '../../src/file-log/reading/tail-cache.js'
+import { TailCache } from '../../src/file-backend/reading/tail-cache.js'
 import type { ReadableOptions, Wal } from '../../src/index.js'
 import { range } from '../helpers/consumers/logs.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'

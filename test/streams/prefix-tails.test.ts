@@ -1,7 +1,7 @@
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { BaseCursor } from '../../src/engine/reading/base-cursor.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import { followWal, text, type Wal, type WalFollower } from '../../src/index.js'
-import { BaseCursor } from '../../src/log/reading/base-cursor.js'
 import { range } from '../helpers/consumers/logs.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
 import { turns, until, walError } from '../helpers/waiting.js'

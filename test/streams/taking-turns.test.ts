@@ -1,7 +1,7 @@
 import { Readable } from 'node:stream'
 import { finished, pipeline } from 'node:stream/promises'
 import { expect, test } from 'vitest'
-import type { Wal } from '../../src/core/types/log.js'
+import type { Wal } from '../../src/common/types/log.js'
 import { DiskSwitch } from '../../src/extensions/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import { countRetained } from '../helpers/garbage.js'

@@ -1,7 +1,7 @@
 import { PassThrough, type Readable } from 'node:stream'
 import { expect, it, vi } from 'vitest'
 import { lines } from '../../src/index.js'
-import { withoutStaleWaits } from '../../src/streams/node-stream.js'
+import { withoutStaleWaits } from '../../src/streams/node/node-stream.js'
 import { openLog } from '../helpers/open-log.js'
 
 const [removed, other] = [new PassThrough(), new PassThrough()]

@@ -1,6 +1,6 @@
 /* Concurrent callers share their fsyncs, however they write. test/extensions/jetstream/group-commit counts the commits there. */
 import { describe, expect, test } from 'vitest'
-import type { Wal } from '../../src/core/types/log.js'
+import type { Wal } from '../../src/common/types/log.js'
 import { deferred } from '../../src/util/waiters.js'
 import { openLog } from '../helpers/open-log.js'
 import { CAN_SHARE } from '../helpers/platform.js'

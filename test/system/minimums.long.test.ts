@@ -1,7 +1,7 @@
 // Wherever the slowest or earliest of several members decides, it must do so in every order.
 import { describe, expect, it } from 'vitest'
-import type { LogBackend } from '../../src/core/backend/log.js'
-import { internalsOf } from '../../src/core/internals.js'
+import type { LogBackend } from '../../src/common/backend/log.js'
+import { internalsOf } from '../../src/common/internals.js'
 import { copyWal, trimWal } from '../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { followWal, text, type Wal } from '../../src/index.js'

@@ -1,7 +1,7 @@
 // A burst of connections can take every file descriptor. What runs in the background must outlast that.
 import { firstValueFrom } from 'rxjs'
 import { describe, expect, test } from 'vitest'
-import { WalError } from '../../src/core/errors.js'
+import { WalError } from '../../src/common/errors.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { scanLog } from '../../src/rxjs.js'
 import { fakeLogger } from '../helpers/fake-logger.js'

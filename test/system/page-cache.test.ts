@@ -2,7 +2,7 @@
 import { rmSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import type { Wal } from '../../src/core/types/log.js'
+import type { Wal } from '../../src/common/types/log.js'
 import { snapshotStore } from '../../src/event-sourcing/snapshots/store.js'
 import { trimWal } from '../../src/extensions/admin/trim.js'
 import { directoryStore } from '../../src/extensions/ship/stores/directory-store.js'

@@ -2,7 +2,7 @@
 import { pipeline } from 'node:stream/promises'
 import { expect, test } from 'vitest'
 import { isBuiltIn } from '../../src/codec/encodings/built-in.js'
-import { MAX_DEPTH } from '../../src/core/depth.js'
+import { MAX_DEPTH } from '../../src/common/depth.js'
 import { MemoryStorage, openMemoryWal, SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import {
   bytes,

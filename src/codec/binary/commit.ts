@@ -1,4 +1,4 @@
-import { MAX_KEY_BYTES, type ProducerChange } from '../../core/keys.js'
+import { MAX_KEY_BYTES, type ProducerChange } from '../../common/keys.js'
 import { crc32 } from '../bytes/crc32.js'
 import { allocateMemory, type EntryPositions, type Memory, POSITION_MASK, type Window } from '../bytes/memory.js'
 import { indexSeed, readU64, writeU64 } from '../bytes/u64.js'

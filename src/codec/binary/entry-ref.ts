@@ -1,4 +1,4 @@
-import type { Entry } from '../../core/types/entries.js'
+import type { Entry } from '../../common/types/entries.js'
 import type { Window } from '../bytes/memory.js'
 import { readU64 } from '../bytes/u64.js'
 import { entryAt, payloadEndAt, plainDataAt, plainEntryAt, plainKeyAt } from './entry.js'

@@ -3,7 +3,7 @@
  * entry is left to entryLine(), which emits the same bytes and is the only route that reports errors.
  */
 import { isUtf8 } from 'node:buffer'
-import type { Entry } from '../../core/types/entries.js'
+import type { Entry } from '../../common/types/entries.js'
 import { JSON_BYTES, type WasmCodec, wasmCodec } from '../bytes/wasm.js'
 import { stageJson } from '../encodings/plain-json.js'
 import { EntryRef } from './entry-ref.js'

@@ -2,7 +2,7 @@
  * Skips valid data in WebAssembly, on a copy of the window. It reports no problem: whatever it stops at is
  * left to `BinaryFormat.scan()`, which alone handles records and corruption.
  */
-import { sizes } from '../../core/tuning.js'
+import { sizes } from '../../common/tuning.js'
 import {
   type EntryPositions,
   FIRST_OF_COMMIT,

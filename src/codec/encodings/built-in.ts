@@ -1,4 +1,4 @@
-import type { Encoding } from '../../core/types/entries.js'
+import type { Encoding } from '../../common/types/entries.js'
 import { BUILT_IN_ENCODER, bytes, json, lineInputOf, text } from './encoding.js'
 import { structured } from './structured.js'
 import { isStructured } from './structured-names.js'

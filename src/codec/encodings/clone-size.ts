@@ -1,5 +1,5 @@
-import { MAX_DEPTH } from '../../core/depth.js'
-import { assertMayFit } from '../../core/entry-limit.js'
+import { MAX_DEPTH } from '../../common/depth.js'
+import { assertMayFit } from '../../common/entry-limit.js'
 import { types } from '../../util/builtins.js'
 import { isObject } from '../../util/plain-object.js'
 

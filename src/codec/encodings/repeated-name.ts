@@ -1,4 +1,4 @@
-import { closingQuote } from '../../core/depth.js'
+import { closingQuote } from '../../common/depth.js'
 import { isObject } from '../../util/plain-object.js'
 
 const QUOTE = 0x22

@@ -1,8 +1,8 @@
 /* How views, snapshot stores and aggregates encode the states that they store. */
 
-import { withStateDepth } from '../../core/depth.js'
-import type { Encoding } from '../../core/types/entries.js'
-import { invalidOption } from '../../core/validate.js'
+import { withStateDepth } from '../../common/depth.js'
+import type { Encoding } from '../../common/types/entries.js'
+import { invalidOption } from '../../common/validate.js'
 import { isBuiltIn } from './built-in.js'
 import { decodeData, encodeOwned } from './encoding.js'
 

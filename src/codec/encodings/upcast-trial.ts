@@ -3,7 +3,7 @@
  * the entry's metadata, which is assigned after encoding. Its trial then travels with the payload, to where the entry is made.
  */
 
-import type { EntryMetadata } from '../../core/types/entries.js'
+import type { EntryMetadata } from '../../common/types/entries.js'
 
 /** Throws if readers would not get the record back from this entry. */
 type Trial = (entry: EntryMetadata) => void

@@ -1,4 +1,4 @@
-import { MAX_KEY_BYTES } from '../../core/keys.js'
+import { MAX_KEY_BYTES } from '../../common/keys.js'
 import { storedKey } from '../record/stored-key.js'
 
 /** A reusable buffer for a key in its stored form (length, UTF-8) and its hash. */

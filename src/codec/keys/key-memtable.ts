@@ -1,5 +1,5 @@
-import { PAGE_KEYS } from '../../core/keys.js'
-import type { Postings } from '../../core/postings.js'
+import { PAGE_KEYS } from '../../common/keys.js'
+import type { Postings } from '../../common/postings.js'
 import type { HashedKey } from './hashed-key.js'
 import type { KeyPage, KeyTable, TableIdentity } from './key-table.js'
 import type { PostingLog } from './posting-log.js'

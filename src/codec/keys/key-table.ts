@@ -1,5 +1,5 @@
-import type { IndexBounds } from '../../core/keys.js'
-import type { Postings } from '../../core/postings.js'
+import type { IndexBounds } from '../../common/keys.js'
+import type { Postings } from '../../common/postings.js'
 import { BLOCK_PAYLOAD_OFFSET, openBlock } from '../metadata/block.js'
 import { storedKey } from '../record/stored-key.js'
 import { BloomFilter, FILTER_BLOCK_BYTES } from './bloom-filter.js'

@@ -1,5 +1,5 @@
-import { MAX_KEY_BYTES } from '../../core/keys.js'
-import type { Postings } from '../../core/postings.js'
+import { MAX_KEY_BYTES } from '../../common/keys.js'
+import type { Postings } from '../../common/postings.js'
 import { bisect } from '../../util/arrays.js'
 import { copyKey } from '../record/stored-key.js'
 import { type HashedKey, hasPrefix, isHigherKey, keyAt } from './hashed-key.js'

@@ -1,5 +1,5 @@
-import { type IndexBounds, PAGE_KEYS } from '../../core/keys.js'
-import type { Postings } from '../../core/postings.js'
+import { type IndexBounds, PAGE_KEYS } from '../../common/keys.js'
+import type { Postings } from '../../common/postings.js'
 import { crc32 } from '../bytes/crc32.js'
 import { type HashedKey, hasPrefix, isHigherKey, keyAt } from './hashed-key.js'
 import {

@@ -1,4 +1,4 @@
-import { sizes } from '../../core/tuning.js'
+import { sizes } from '../../common/tuning.js'
 import { crc32 } from '../bytes/crc32.js'
 import { finishBlock } from '../metadata/block.js'
 import { copyKey } from '../record/stored-key.js'

@@ -1,4 +1,4 @@
-import type { ProducerState, ProducerStates } from '../../core/keys.js'
+import type { ProducerState, ProducerStates } from '../../common/keys.js'
 import { crc32OfAll } from '../bytes/crc32.js'
 import type { SegmentHeader } from '../record/format.js'
 import { producerFromJson, producerToJson } from '../record/producer-state.js'

@@ -1,4 +1,4 @@
-import { MAX_KEY_BYTES } from '../../core/keys.js'
+import { MAX_KEY_BYTES } from '../../common/keys.js'
 
 const bytes = /* @__PURE__ */ Buffer.alloc(1 + MAX_KEY_BYTES)
 let lastKey = ''

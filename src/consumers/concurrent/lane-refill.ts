@@ -1,4 +1,4 @@
-import type { Loss } from '../../core/position.js'
+import type { Loss } from '../../common/position.js'
 import { LANE_ENTRIES, type Lane, type Task } from './lane.js'
 
 /** Where lanes get the entries of which they have only the indexes. */

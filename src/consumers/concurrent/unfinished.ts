@@ -1,8 +1,8 @@
 /* Turns the hint of a checkpoint back into the unfinished entries of each key. See `Hint`. */
 
-import type { ReadableLog } from '../../core/backend/log.js'
-import { isErased } from '../../core/erased.js'
-import { type Hint, isLostBefore } from '../../core/position.js'
+import type { ReadableLog } from '../../common/backend/log.js'
+import { isErased } from '../../common/erased.js'
+import { type Hint, isLostBefore } from '../../common/position.js'
 import { minimum } from '../../util/arrays.js'
 import type { ReaderFilters } from '../state/reader.js'
 

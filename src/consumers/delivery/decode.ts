@@ -1,8 +1,8 @@
 import { EntryRef } from '../../codec/binary/entry-ref.js'
 import { type Decoder, decodeEntry } from '../../codec/encodings/encoding.js'
-import { copyEntry, metadataOf, type StoredEntry } from '../../core/entry.js'
-import type { FailedEntry } from '../../core/types/consumers.js'
-import type { Entry } from '../../core/types/entries.js'
+import { copyEntry, metadataOf, type StoredEntry } from '../../common/entry.js'
+import type { FailedEntry } from '../../common/types/consumers.js'
+import type { Entry } from '../../common/types/entries.js'
 
 /** Returns an entry that shares no mutable state with `stored`. */
 export function decodeWith<T>(decoder: Decoder<T> | undefined, stored: StoredEntry): Entry<T> {

@@ -1,4 +1,4 @@
-import type { CheckpointStore } from '../../core/backend/checkpoint-store.js'
+import type { CheckpointStore } from '../../common/backend/checkpoint-store.js'
 import type { Clock } from '../../util/clock.js'
 import { Checkpoint } from './checkpoint.js'
 import { CheckpointLoader } from './checkpoint-loader.js'

@@ -5,8 +5,8 @@ import {
   summarizeError,
   withOldestRetry,
 } from '../../checkpoints/status.js'
-import type { StoredFailure } from '../../core/backend/checkpoint-store.js'
-import type { ViewFailure } from '../../core/internals.js'
+import type { StoredFailure } from '../../common/backend/checkpoint-store.js'
+import type { ViewFailure } from '../../common/internals.js'
 import { type Clock, settlesWithin } from '../../util/clock.js'
 import type { Checkpoint } from './checkpoint.js'
 import type { CheckpointWriter } from './checkpoint-writer.js'

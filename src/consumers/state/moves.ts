@@ -1,4 +1,4 @@
-import type { WalError } from '../../core/errors.js'
+import type { WalError } from '../../common/errors.js'
 import { type Deferred, deferred } from '../../util/waiters.js'
 import type { Start } from './start.js'
 

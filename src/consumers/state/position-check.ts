@@ -1,8 +1,8 @@
-import type { ReadableLog } from '../../core/backend/log.js'
-import { WalError } from '../../core/errors.js'
-import type { History } from '../../core/history.js'
-import { divergedError, divergenceAt, type Position, positionAt } from '../../core/position.js'
-import { isWorking } from '../../core/status.js'
+import type { ReadableLog } from '../../common/backend/log.js'
+import { WalError } from '../../common/errors.js'
+import type { History } from '../../common/history.js'
+import { divergedError, divergenceAt, type Position, positionAt } from '../../common/position.js'
+import { isWorking } from '../../common/status.js'
 import { estimateOf, type Place, type Start } from './start.js'
 
 /**

@@ -1,6 +1,6 @@
-import type { LogCursor } from '../../core/backend/cursor.js'
-import type { ReadableLog } from '../../core/backend/log.js'
-import type { WalError } from '../../core/errors.js'
+import type { LogCursor } from '../../common/backend/cursor.js'
+import type { ReadableLog } from '../../common/backend/log.js'
+import type { WalError } from '../../common/errors.js'
 import type { Clock } from '../../util/clock.js'
 import { bestEffort } from '../../util/promises.js'
 

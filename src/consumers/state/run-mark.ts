@@ -1,5 +1,5 @@
 import { RUNNING } from '../../checkpoints/marks.js'
-import type { MarkStore } from '../../core/backend/checkpoint-store.js'
+import type { MarkStore } from '../../common/backend/checkpoint-store.js'
 import { settled } from '../../util/promises.js'
 
 /** Lets the log remember a consumer that has run, but has no checkpoint yet. See checkpoints/marks.ts. */

@@ -1,4 +1,4 @@
-import type { ReadableLog } from '../../core/backend/log.js'
+import type { ReadableLog } from '../../common/backend/log.js'
 import type { Clock } from '../../util/clock.js'
 import type { Backlog } from './backlog.js'
 import type { Checkpoint } from './checkpoint.js'

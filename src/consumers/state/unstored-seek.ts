@@ -1,4 +1,4 @@
-import type { Position } from '../../core/position.js'
+import type { Position } from '../../common/position.js'
 
 /**
  * What the next write of a checkpoint owes to a seek. Only a write that began after the seek settles that, because one

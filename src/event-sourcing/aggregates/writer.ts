@@ -1,6 +1,6 @@
-import { internalsOf, type WriterInternals } from '../../core/internals.js'
-import type { Wal } from '../../core/types/log.js'
-import { checkArgument } from '../../core/validate.js'
+import { internalsOf, type WriterInternals } from '../../common/internals.js'
+import type { Wal } from '../../common/types/log.js'
+import { checkArgument } from '../../common/validate.js'
 
 /** The log that commands run on, with the internals that they need. */
 export interface Writer<Out, In = Out> extends Pick<WriterInternals<Out, In>, 'log' | 'logger'> {

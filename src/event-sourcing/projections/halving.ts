@@ -1,4 +1,4 @@
-import { reasonOf } from '../../core/errors.js'
+import { reasonOf } from '../../common/errors.js'
 
 /** With the default backoff, five attempts take 1.5 s, which outlasts a limit per second. */
 const ATTEMPTS = 5

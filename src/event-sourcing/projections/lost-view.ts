@@ -1,4 +1,4 @@
-import type { ConsumerPosition } from '../../core/backend/checkpoint-store.js'
+import type { ConsumerPosition } from '../../common/backend/checkpoint-store.js'
 
 /** What the log remembers of a view whose database is empty. */
 export interface ViewTraces {

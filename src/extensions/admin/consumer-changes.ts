@@ -1,14 +1,14 @@
 // The changes that the CLI and the inspector make to a consumer, and the rules of the runbook that limit them.
 
 import { type RunFailure, summarizeError } from '../../checkpoints/status.js'
+import type { ConsumerPosition } from '../../common/backend/checkpoint-store.js'
+import { WalError } from '../../common/errors.js'
+import { viewOfHold } from '../../common/hold-kind.js'
+import { internalsOf } from '../../common/internals.js'
+import type { ConsumerInfo } from '../../common/types/consumers.js'
+import type { WalBase } from '../../common/types/log.js'
+import { STUCK_VIEW, viewAdviceForFiles } from '../../common/view-advice.js'
 import { findUnfinished } from '../../consumers/concurrent/unfinished.js'
-import type { ConsumerPosition } from '../../core/backend/checkpoint-store.js'
-import { WalError } from '../../core/errors.js'
-import { viewOfHold } from '../../core/hold-kind.js'
-import { internalsOf } from '../../core/internals.js'
-import type { ConsumerInfo } from '../../core/types/consumers.js'
-import type { WalBase } from '../../core/types/log.js'
-import { STUCK_VIEW, viewAdviceForFiles } from '../../core/view-advice.js'
 import { orUndefined, withClosing } from '../../util/promises.js'
 import { CONSUMER_RECOVERY, consumerReport, type InspectedConsumer } from './consumer-report.js'
 

@@ -13,9 +13,9 @@ import { attempt, isSame } from '../../codec/encodings/json-tree.js'
 import { repeatsName } from '../../codec/encodings/repeated-name.js'
 import { findRoundedNumber, findUnreadableNumber } from '../../codec/encodings/rounded-number.js'
 import { VerbatimLine } from '../../codec/encodings/verbatim.js'
-import type { CursorOptions } from '../../core/backend/cursor.js'
-import { asCopy } from '../../core/depth.js'
-import type { Encoding, EntryMetadata } from '../../core/types/entries.js'
+import type { CursorOptions } from '../../common/backend/cursor.js'
+import { asCopy } from '../../common/depth.js'
+import type { Encoding, EntryMetadata } from '../../common/types/entries.js'
 
 type AnyEncoding = Encoding<never, unknown>
 type Decoding = Pick<CursorOptions<unknown>, 'decode'>

@@ -1,5 +1,5 @@
-import type { LogBackend, ReadableLog } from '../../core/backend/log.js'
-import { hasFact, IS_EVENT_STORE } from '../../core/log-facts.js'
+import type { LogBackend, ReadableLog } from '../../common/backend/log.js'
+import { hasFact, IS_EVENT_STORE } from '../../common/log-facts.js'
 
 /** The copy of an event store is one too, unless it was opened with retention, which is how a log stops being one. */
 export async function copyEventStoreFact(from: ReadableLog<unknown>, to: LogBackend<unknown, never>): Promise<void> {

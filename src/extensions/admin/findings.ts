@@ -1,10 +1,10 @@
 // Judges the findings of a verification, for the CLI and the inspector.
 
 import { basename } from 'node:path'
-import { COPIES_ADVICE, CORRUPTION_RUNBOOK, KEEP_ADVICE, MOVE_BACK } from '../../core/corruption.js'
-import { holdKind } from '../../core/hold-kind.js'
-import type { Finding } from '../../core/types/reports.js'
-import { VIEW_RECOVERY } from '../../core/view-advice.js'
+import { COPIES_ADVICE, CORRUPTION_RUNBOOK, KEEP_ADVICE, MOVE_BACK } from '../../common/corruption.js'
+import { holdKind } from '../../common/hold-kind.js'
+import type { Finding } from '../../common/types/reports.js'
+import { VIEW_RECOVERY } from '../../common/view-advice.js'
 import { shellWord } from '../../util/printable.js'
 
 const JETSTREAM = 'walrus-wal/docs/reference/jetstream.md'

@@ -1,7 +1,7 @@
 // Says who holds the space of a log, for the CLI and the inspector. The page imports this, so it must not need Node.js.
 
-import type { SegmentInfo } from '../../core/types/reports.js'
-import type { HoldReport } from '../../log/hold-advice.js'
+import type { SegmentInfo } from '../../common/types/reports.js'
+import type { HoldReport } from '../../engine/hold-advice.js'
 import type { FailureStep, InspectedConsumer } from './consumer-report.js'
 
 /** A full disk can have some bytes free: a failed write is taken back, and close() can give up the reserve of 256 KiB. */

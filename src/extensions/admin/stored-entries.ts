@@ -1,7 +1,7 @@
-import type { CursorOptions } from '../../core/backend/cursor.js'
-import { internalsOf } from '../../core/internals.js'
-import type { WalBase } from '../../core/types/log.js'
-import type { Chunk } from '../../core/types/reading.js'
+import type { CursorOptions } from '../../common/backend/cursor.js'
+import { internalsOf } from '../../common/internals.js'
+import type { WalBase } from '../../common/types/log.js'
+import type { Chunk } from '../../common/types/reading.js'
 
 const CHUNK_BYTES = 1 << 18
 

@@ -1,5 +1,5 @@
 import type { WriterReport } from '../../codec/metadata/health-block.js'
-import type { Problem, WriterInfo } from '../../core/types/reports.js'
+import type { Problem, WriterInfo } from '../../common/types/reports.js'
 
 /** The result of asking a writer that stores no report. Unless the log is closed, it has a report or a problem. */
 export interface WriterAnswer {

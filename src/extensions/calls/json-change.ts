@@ -1,4 +1,4 @@
-import { MAX_DEPTH } from '../../core/depth.js'
+import { MAX_DEPTH } from '../../common/depth.js'
 import { isPlainObject } from '../../util/plain-object.js'
 
 /**

@@ -2,8 +2,8 @@
  * A call and its reply, as JSON texts. A transport carries them without looking inside, and must deliver a call at most
  * once. The owner's own calls take the same form, so that they behave like those of any other process.
  */
-import { reasonOf, WalError } from '../../core/errors.js'
-import { show, wrongType } from '../../core/validate.js'
+import { reasonOf, WalError } from '../../common/errors.js'
+import { show, wrongType } from '../../common/validate.js'
 import { jsonChange } from './json-change.js'
 import { errorFromWire, errorToWire, type WireError } from './wire-error.js'
 

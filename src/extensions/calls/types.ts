@@ -1,4 +1,4 @@
-import type { Wal } from '../../core/types/log.js'
+import type { Wal } from '../../common/types/log.js'
 
 /** What `serve` returns: a plain object whose properties are all functions. */
 export type ServedFunctions<Functions> = { [Name in keyof Functions]: (...args: never[]) => unknown }

@@ -1,4 +1,4 @@
-import type { CommandWaitLimit } from '../../core/backend/served-log.js'
+import type { CommandWaitLimit } from '../../common/backend/served-log.js'
 import { systemClock } from '../../util/clock.js'
 
 /** The clock is read this many times per limit while a command may be waiting. */

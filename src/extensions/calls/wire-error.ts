@@ -1,4 +1,4 @@
-import { isError, messageOf, WalError, type WalErrorCode } from '../../core/errors.js'
+import { isError, messageOf, WalError, type WalErrorCode } from '../../common/errors.js'
 import { isPlainObject } from '../../util/plain-object.js'
 import { jsonChange } from './json-change.js'
 

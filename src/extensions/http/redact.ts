@@ -1,5 +1,5 @@
 import querystring from 'node:querystring'
-import { isError } from '../../core/errors.js'
+import { isError } from '../../common/errors.js'
 import type { Request } from './request.js'
 
 /*

@@ -1,5 +1,5 @@
-import type { FileSystem } from '../../core/backend/file-system.js'
-import type { SegmentInfo } from '../../core/types/reports.js'
+import type { FileSystem } from '../../common/backend/file-system.js'
+import type { SegmentInfo } from '../../common/types/reports.js'
 import { systemClock } from '../../util/clock.js'
 import { orUndefined } from '../../util/promises.js'
 

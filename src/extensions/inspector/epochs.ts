@@ -1,5 +1,5 @@
 import { createFormat } from '../../codec/create-format.js'
-import type { SegmentInfo } from '../../core/types/reports.js'
+import type { SegmentInfo } from '../../common/types/reports.js'
 import { nodeFileSystem } from '../../file-system/node.js'
 import { readManifest, readSegmentFile } from '../../segments/catalog/load.js'
 import { bestEffort } from '../../util/promises.js'

@@ -1,4 +1,4 @@
-import type { SegmentInfo } from '../../core/types/reports.js'
+import type { SegmentInfo } from '../../common/types/reports.js'
 import { maximum, minimum } from '../../util/arrays.js'
 import type { InspectorOptions } from './options.js'
 import type { Sample } from './sampler.js'

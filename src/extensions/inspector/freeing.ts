@@ -1,9 +1,9 @@
 // The changes that free a full log. Each has a preview, and is refused if it would do anything else.
 
-import { holdKind } from '../../core/hold-kind.js'
-import { internalsOf } from '../../core/internals.js'
-import { readHolds } from '../../file-log/stored-holds.js'
-import { type HoldReport, reportHolds } from '../../log/hold-advice.js'
+import { holdKind } from '../../common/hold-kind.js'
+import { internalsOf } from '../../common/internals.js'
+import { type HoldReport, reportHolds } from '../../engine/hold-advice.js'
+import { readHolds } from '../../file-backend/retention/stored-holds.js'
 import { type Backlog, backlogOf } from '../admin/consumer-changes.js'
 import type { TrimOptions, TrimReport } from '../admin/trim.js'
 import { assertCanChange, type ChangeConfig, explainLock } from './changes.js'

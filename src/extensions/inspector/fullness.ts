@@ -1,4 +1,4 @@
-import type { Problem, WriterInfo } from '../../core/types/reports.js'
+import type { Problem, WriterInfo } from '../../common/types/reports.js'
 
 /** Why a log takes no writes, or would take none if its service started. */
 export interface FullLog {

@@ -1,5 +1,5 @@
-import { WalError } from '../../core/errors.js'
-import type { WalBase } from '../../core/types/log.js'
+import { WalError } from '../../common/errors.js'
+import type { WalBase } from '../../common/types/log.js'
 import { lastEntryOf } from './entries.js'
 
 const PAGE_KEYS = 100

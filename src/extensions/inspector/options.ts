@@ -1,6 +1,6 @@
-import { walRules } from '../../core/options.js'
-import type { WalOptions } from '../../core/types/opening.js'
-import { checkOptions, invalidOption, type OptionRule, optionsOf, rules } from '../../core/validate.js'
+import { walRules } from '../../common/options.js'
+import type { WalOptions } from '../../common/types/opening.js'
+import { checkOptions, invalidOption, type OptionRule, optionsOf, rules } from '../../common/validate.js'
 
 export interface InspectorOptions {
   /**

@@ -1,5 +1,5 @@
 import { brotliDecompressSync } from 'node:zlib'
-import { WalError } from '../../core/errors.js'
+import { WalError } from '../../common/errors.js'
 import { isolateFailure, previewSeek, type SeekTarget, seekConsumer } from '../admin/consumer-changes.js'
 import { FilterError } from '../admin/filter.js'
 import { findAsset } from './assets.js'

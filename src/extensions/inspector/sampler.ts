@@ -1,6 +1,6 @@
 import { randomUUID } from 'node:crypto'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import type { WalEvents } from '../../core/types/events.js'
+import type { WalEvents } from '../../common/types/events.js'
 import type { Clock } from '../../util/clock.js'
 import type { InspectedLog } from './source.js'
 

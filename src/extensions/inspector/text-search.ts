@@ -1,4 +1,4 @@
-import type { Entry } from '../../core/types/entries.js'
+import type { Entry } from '../../common/types/entries.js'
 import { type PayloadEncoding, payloadText } from '../admin/payload.js'
 import { keyText, readableJson, rowText, withoutJsonEscapes } from './row-text.js'
 

@@ -1,7 +1,7 @@
 // What the page can show of a log that no follower can read, for example because a segment's header is damaged.
 
-import type { FileSystem } from '../../core/backend/file-system.js'
-import type { VerifyOptions, VerifyReport } from '../../core/types/reports.js'
+import type { FileSystem } from '../../common/backend/file-system.js'
+import type { VerifyOptions, VerifyReport } from '../../common/types/reports.js'
 import { verifyWal } from '../../integrity/verify.js'
 import { readCatalog } from '../../segments/catalog/load.js'
 import { systemClock } from '../../util/clock.js'

@@ -1,4 +1,4 @@
-import type { Finding, Progress, SegmentInfo, VerifyOptions, VerifyReport } from '../../core/types/reports.js'
+import type { Finding, Progress, SegmentInfo, VerifyOptions, VerifyReport } from '../../common/types/reports.js'
 import { systemClock } from '../../util/clock.js'
 import { verdict } from '../admin/findings.js'
 

@@ -1,6 +1,6 @@
 import type { Msg } from '@nats-io/nats-core'
-import { WalError } from '../../core/errors.js'
-import type { HealthReport } from '../../core/types/log.js'
+import { WalError } from '../../common/errors.js'
+import type { HealthReport } from '../../common/types/log.js'
 import { monotonic } from '../../util/timers.js'
 import { REPEAT_ADVICE } from '../calls/messages.js'
 import {

@@ -12,7 +12,7 @@
  *   the calls sends its acknowledgment there.
  */
 import type { NatsConnection } from '@nats-io/nats-core'
-import type { HealthReport } from '../../core/types/log.js'
+import type { HealthReport } from '../../common/types/log.js'
 import type { SizeLimit } from '../calls/messages.js'
 
 export const TICK_MS = 250

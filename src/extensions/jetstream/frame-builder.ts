@@ -1,8 +1,8 @@
 import { type EntryFields, FLAG_HAS_KEY } from '../../codec/record/format.js'
-import { SPLIT_ADVICE, WalError } from '../../core/errors.js'
-import { MAX_LETTER_HEADER_BYTES } from '../../core/letter-headers.js'
-import { CommitBuilder, type CommitBuilderConfig, type PreparedBatch } from '../../log/writing/commit-builder.js'
-import { QueuedCommit } from '../../log/writing/queued-commit.js'
+import { SPLIT_ADVICE, WalError } from '../../common/errors.js'
+import { MAX_LETTER_HEADER_BYTES } from '../../common/letter-headers.js'
+import { CommitBuilder, type CommitBuilderConfig, type PreparedBatch } from '../../engine/writing/commit-builder.js'
+import { QueuedCommit } from '../../engine/writing/queued-commit.js'
 import type { Clock } from '../../util/clock.js'
 import {
   FRAME_HEADER_BYTES,

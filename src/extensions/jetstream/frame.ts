@@ -3,9 +3,9 @@ import { crc32OfAll } from '../../codec/bytes/crc32.js'
 import { entryChecksum } from '../../codec/record/checksum.js'
 import { ATTRIBUTE_FLAGS, type EntryFields, FLAG_ENDS_BATCH, FLAG_IN_TRANSACTION } from '../../codec/record/format.js'
 import { unpackAttributes } from '../../codec/record/stored-payload.js'
-import { createEntry } from '../../core/entry.js'
-import { WalError } from '../../core/errors.js'
-import type { CompleteEntry } from '../../core/keys.js'
+import { createEntry } from '../../common/entry.js'
+import { WalError } from '../../common/errors.js'
+import type { CompleteEntry } from '../../common/keys.js'
 import { isCount } from '../../util/shape.js'
 
 /*

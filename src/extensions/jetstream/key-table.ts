@@ -1,7 +1,7 @@
 import { randomBytes } from 'node:crypto'
 import { HashedKey } from '../../codec/keys/hashed-key.js'
-import { type IndexBounds, type KeyPageRequest, type KeyVisitor, MAX_KEY_BYTES, PAGE_KEYS } from '../../core/keys.js'
-import { readPostings, selectPostings } from '../../core/postings.js'
+import { type IndexBounds, type KeyPageRequest, type KeyVisitor, MAX_KEY_BYTES, PAGE_KEYS } from '../../common/keys.js'
+import { readPostings, selectPostings } from '../../common/postings.js'
 
 const PAGE_ENTRIES = 1024
 // The fields of an entry in its page.

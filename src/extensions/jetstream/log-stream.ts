@@ -8,7 +8,7 @@ import {
   type StreamInfo,
 } from '@nats-io/jetstream'
 import { createInbox, headers, type Msg } from '@nats-io/nats-core'
-import type { Logger } from '../../core/types/opening.js'
+import type { Logger } from '../../common/types/opening.js'
 import { onAbort } from '../../util/abort.js'
 import { systemClock } from '../../util/clock.js'
 import { orUndefined } from '../../util/promises.js'

@@ -1,7 +1,7 @@
 // Retention must begin to delete before its JetStream stream is full. `capacity` is the room for entries in that stream.
 
-import type { WalOptions } from '../../core/types/opening.js'
-import { invalidOption } from '../../core/validate.js'
+import type { WalOptions } from '../../common/types/opening.js'
+import { invalidOption } from '../../common/validate.js'
 
 type Retention = WalOptions['retention']
 

@@ -1,4 +1,4 @@
-import type { Logger } from '../../core/types/opening.js'
+import type { Logger } from '../../common/types/opening.js'
 import { lastCommonIndex, type StoredState } from './control.js'
 import { isNewer } from './stored-state.js'
 

@@ -6,10 +6,10 @@ import {
   type ServerInfo,
   type Subscription,
 } from '@nats-io/nats-core'
-import { logClosed, WalError } from '../../core/errors.js'
-import { resolveLogger } from '../../core/logger.js'
-import type { Logger } from '../../core/types/opening.js'
-import { checkArgument, integerOf, invalidOption, oneOf, rules } from '../../core/validate.js'
+import { logClosed, WalError } from '../../common/errors.js'
+import { resolveLogger } from '../../common/logger.js'
+import type { Logger } from '../../common/types/opening.js'
+import { checkArgument, integerOf, invalidOption, oneOf, rules } from '../../common/validate.js'
 import { abortable, onAbort } from '../../util/abort.js'
 import { backoffDelay } from '../../util/backoff.js'
 import { systemClock } from '../../util/clock.js'

@@ -1,5 +1,5 @@
 import type { StreamConfig } from '@nats-io/jetstream'
-import { invalidOption } from '../../core/validate.js'
+import { invalidOption } from '../../common/validate.js'
 
 export interface Subjects {
   /** Stored: frames of entries. */

@@ -8,7 +8,7 @@
  * The record then lists it as torn if it contains frames, and the writer sends its commits again.
  */
 import type { MsgRequest, StoredMsg } from '@nats-io/jetstream'
-import type { Logger } from '../../core/types/opening.js'
+import type { Logger } from '../../common/types/opening.js'
 import { isInvalidHeader } from './errors.js'
 import { resemblesFrame } from './frame.js'
 import type { Subjects } from './settings.js'

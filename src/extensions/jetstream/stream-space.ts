@@ -1,6 +1,6 @@
 import type { StreamInfo } from '@nats-io/jetstream'
-import type { ProducerStates } from '../../core/keys.js'
-import { invalidOption } from '../../core/validate.js'
+import type { ProducerStates } from '../../common/keys.js'
+import { invalidOption } from '../../common/validate.js'
 import { type ControlRecord, type ProducerEdit, recordBytes } from './control.js'
 import { FRAME_HEADER_BYTES } from './frame.js'
 

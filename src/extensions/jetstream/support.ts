@@ -1,5 +1,5 @@
-import type { LogSupport } from '../../core/backend/log.js'
-import { SUPPORTS_ALL } from '../../core/capabilities.js'
+import type { LogSupport } from '../../common/backend/log.js'
+import { SUPPORTS_ALL } from '../../common/capabilities.js'
 
 /**
  * The `Wal` methods that fail with WAL_UNSUPPORTED on JetStream: always, for an entry that is not cached, and with

@@ -1,4 +1,4 @@
-import { WalError } from '../../core/errors.js'
+import { WalError } from '../../common/errors.js'
 
 /**
  * The encoding of a log until its restore is complete. A writer checks the encoding before it claims a log. So no program

@@ -3,9 +3,9 @@
 
 import type { Msg, NatsConnection } from '@nats-io/nats-core'
 import { decodeReport, encodeReport, HEALTH_BLOCK, type WriterReport } from '../../codec/metadata/health-block.js'
-import type { WalBase } from '../../core/types/log.js'
-import type { Problem, WriterInfo } from '../../core/types/reports.js'
-import { describeHealth } from '../../file-log/describe-health.js'
+import type { WalBase } from '../../common/types/log.js'
+import type { Problem, WriterInfo } from '../../common/types/reports.js'
+import { describeHealth } from '../../file-backend/describe-health.js'
 import { systemClock } from '../../util/clock.js'
 import { bestEffort } from '../../util/promises.js'
 import { monotonic, sleep } from '../../util/timers.js'

@@ -1,9 +1,9 @@
-import type { AcceptBatchOptions } from '../../core/backend/admission.js'
-import { checkSequence, copyEntryOptions } from '../../core/entry.js'
-import { keyRule, type ProducerLease } from '../../core/keys.js'
-import type { IndexRange } from '../../core/types/reports.js'
-import { checkArgument, checkOptions, integerOf, rules } from '../../core/validate.js'
-import type { FileLog } from '../../file-log/file-log.js'
+import type { AcceptBatchOptions } from '../../common/backend/admission.js'
+import { checkSequence, copyEntryOptions } from '../../common/entry.js'
+import { keyRule, type ProducerLease } from '../../common/keys.js'
+import type { IndexRange } from '../../common/types/reports.js'
+import { checkArgument, checkOptions, integerOf, rules } from '../../common/validate.js'
+import type { FileLog } from '../../file-backend/file-log.js'
 import type { WireBatch, WireNumbered, WireProducer } from './protocol.js'
 
 export type OwnedLog = FileLog<never, unknown>

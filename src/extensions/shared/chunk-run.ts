@@ -1,4 +1,4 @@
-import type { AcceptBatchOptions } from '../../core/backend/admission.js'
+import type { AcceptBatchOptions } from '../../common/backend/admission.js'
 import type { Acknowledgement, WireBatch, WireProducer } from './protocol.js'
 
 /** The size up to which chunks share a request. A larger chunk has its own, so that it alone is rejected for its size. */

@@ -1,7 +1,7 @@
 /* Only the owner assigns indexes and versions, and only the client has the trial of an `upcast`. So the client predicts them. */
 
 import { trialOf } from '../../codec/encodings/upcast-trial.js'
-import type { ConditionalEntryOptions, EntryMetadata } from '../../core/types/entries.js'
+import type { ConditionalEntryOptions, EntryMetadata } from '../../common/types/entries.js'
 import { systemClock } from '../../util/clock.js'
 
 /**

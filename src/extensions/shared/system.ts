@@ -1,4 +1,4 @@
-import type { FileSystem } from '../../core/backend/file-system.js'
+import type { FileSystem } from '../../common/backend/file-system.js'
 import { connectLocal, directoryId, listenLocal } from '../../file-system/local-socket.js'
 
 /** All I/O of a shared log. Tests replace it, to run several processes in virtual time. */

@@ -1,8 +1,8 @@
-import type { CursorOptions, LogCursor } from '../../core/backend/cursor.js'
-import { logClosed } from '../../core/errors.js'
-import type { Chunk } from '../../core/types/reading.js'
-import type { FollowLog } from '../../file-log/follower.js'
-import type { BaseCursor } from '../../log/reading/base-cursor.js'
+import type { CursorOptions, LogCursor } from '../../common/backend/cursor.js'
+import { logClosed } from '../../common/errors.js'
+import type { Chunk } from '../../common/types/reading.js'
+import type { BaseCursor } from '../../engine/reading/base-cursor.js'
+import type { FollowLog } from '../../file-backend/following/follower.js'
 import { orUndefined, settled } from '../../util/promises.js'
 
 /** Bounds the memory that a lagging tail keeps after close(). */

@@ -4,7 +4,7 @@
  * @module walrus-wal/testing
  */
 
-export type { File, FileSystem, OpenMode } from '../../core/backend/file-system.js'
+export type { File, FileSystem, OpenMode } from '../../common/backend/file-system.js'
 export type { MemoryDisk } from './disk-switch.js'
 export { MemoryStorage, type MemoryWal, type MemoryWalOptions, openMemoryWal } from './open-memory.js'
 export { SimulatedFileSystem, type SimulatedFileSystemOptions } from './simulated.js'

@@ -1,5 +1,5 @@
 import { resolve } from 'node:path'
-import type { File, FileSystem, Identity, OpenMode } from '../../core/backend/file-system.js'
+import type { File, FileSystem, Identity, OpenMode } from '../../common/backend/file-system.js'
 import { Disk } from './simulation/disk.js'
 import type { Call, Effect, FileHost } from './simulation/effect.js'
 import { crashedError, errnoError, misuseError } from './simulation/errors.js'

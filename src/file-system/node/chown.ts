@@ -1,4 +1,4 @@
-import type { FileAccess } from '../../core/backend/file-system.js'
+import type { FileAccess } from '../../common/backend/file-system.js'
 import { builtin } from '../../util/builtins.js'
 
 const nodeFs = builtin('fs')

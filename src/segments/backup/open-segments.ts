@@ -1,5 +1,5 @@
 import type { Format } from '../../codec/record/format.js'
-import type { File, FileSystem } from '../../core/backend/file-system.js'
+import type { File, FileSystem } from '../../common/backend/file-system.js'
 import { isMissing } from '../../file-system/errno.js'
 import { readCatalog, readSegmentFiles, readSegmentStart } from '../catalog/load.js'
 import type { Catalog } from '../model/name.js'

@@ -1,4 +1,4 @@
-import type { FileLock, FileSystem } from '../../core/backend/file-system.js'
+import type { FileLock, FileSystem } from '../../common/backend/file-system.js'
 import { succeeds } from '../../util/promises.js'
 
 export interface StagingLock {

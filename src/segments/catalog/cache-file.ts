@@ -1,4 +1,4 @@
-import type { File, FileSystem } from '../../core/backend/file-system.js'
+import type { File, FileSystem } from '../../common/backend/file-system.js'
 import { renameFile } from '../../file-system/rename.js'
 import { createTempFile } from '../../file-system/temp-file.js'
 import { bestEffort } from '../../util/promises.js'

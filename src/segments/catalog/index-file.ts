@@ -13,8 +13,8 @@ import {
   type SeekPoint,
   type SparseIndex,
 } from '../../codec/metadata/segment-index.js'
-import type { FileSystem } from '../../core/backend/file-system.js'
-import { sizes } from '../../core/tuning.js'
+import type { FileSystem } from '../../common/backend/file-system.js'
+import { sizes } from '../../common/tuning.js'
 import { writeFully } from '../../file-system/transfer.js'
 import { indexName, NEW_INDEX_NAME } from '../model/name.js'
 import type { Segment } from '../model/segment.js'

@@ -9,9 +9,9 @@ import {
   WATERMARK_MAGIC,
 } from '../../codec/metadata/manifest.js'
 import type { Format, SegmentHeader } from '../../codec/record/format.js'
-import type { File, FileSystem } from '../../core/backend/file-system.js'
-import { MOVE_BACK, REPAIR_ADVICE } from '../../core/corruption.js'
-import { WalError } from '../../core/errors.js'
+import type { File, FileSystem } from '../../common/backend/file-system.js'
+import { MOVE_BACK, REPAIR_ADVICE } from '../../common/corruption.js'
+import { WalError } from '../../common/errors.js'
 import { withIoErrors } from '../../file-system/io-error.js'
 import { readFullySync } from '../../file-system/transfer.js'
 import { type SlotContent, TwoSlotFile } from '../../file-system/two-slot-file.js'

@@ -10,7 +10,7 @@ import {
   startsCompressed,
   startsUncompressed,
 } from '../../codec/compression/members.js'
-import type { File, FileSystem } from '../../core/backend/file-system.js'
+import type { File, FileSystem } from '../../common/backend/file-system.js'
 import type { Segment } from '../model/segment.js'
 import { CompressedFile } from './compressed-file.js'
 import { runWalk, runWalkSync, type Walk } from './window.js'

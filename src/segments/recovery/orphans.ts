@@ -1,5 +1,5 @@
-import type { FileSystem } from '../../core/backend/file-system.js'
-import type { Logger } from '../../core/types/opening.js'
+import type { FileSystem } from '../../common/backend/file-system.js'
+import type { Logger } from '../../common/types/opening.js'
 import { removeIfExists } from '../../file-system/remove-file.js'
 import { syncDirectory } from '../../file-system/sync-directory.js'
 import { type Catalog, segmentNameForIndex, sidecarNames } from '../model/name.js'

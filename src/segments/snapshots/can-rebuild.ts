@@ -1,4 +1,4 @@
-import { type LogEpoch, originIndex } from '../../core/position.js'
+import { type LogEpoch, originIndex } from '../../common/position.js'
 
 /** Which entries a log, a copy or an archived state still has. */
 export interface RemainingEntries {

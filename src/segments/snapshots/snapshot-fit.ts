@@ -1,5 +1,5 @@
-import type { SnapshotMetadata } from '../../core/backend/snapshot-medium.js'
-import { divergenceAt, entryIdAt, type LogHistory, parsePosition } from '../../core/position.js'
+import type { SnapshotMetadata } from '../../common/backend/snapshot-medium.js'
+import { divergenceAt, entryIdAt, type LogHistory, parsePosition } from '../../common/position.js'
 
 /** What a log, or a copy of it, contains. */
 export interface LogExtent extends LogHistory {

@@ -1,6 +1,6 @@
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { WalError } from '../../../src/core/errors.js'
-import { History } from '../../../src/core/history.js'
+import { WalError } from '../../../src/common/errors.js'
+import { History } from '../../../src/common/history.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { health, openWal, type Wal, type WalConsumer } from '../../../src/index.js'
 import { fill, open, runUntil } from '../../helpers/consumers/logs.js'

@@ -1,6 +1,6 @@
 import { describe, expect, test, vi } from 'vitest'
-import type { RemoteCheckpointStore } from '../../../src/core/backend/checkpoint-store.js'
-import { WalError } from '../../../src/core/errors.js'
+import type { RemoteCheckpointStore } from '../../../src/common/backend/checkpoint-store.js'
+import { WalError } from '../../../src/common/errors.js'
 import { at, openParts, storeAt } from '../../helpers/consumers/checkpoint-parts.js'
 import { turns } from '../../helpers/waiting.js'
 

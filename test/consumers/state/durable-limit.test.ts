@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
+import { SUPPORTS_ALL } from '../../../src/common/capabilities.js'
 import { DurableLimit, type DurableLimitConfig } from '../../../src/consumers/state/durable-limit.js'
-import { SUPPORTS_ALL } from '../../../src/core/capabilities.js'
 import { at, epochs } from '../../helpers/consumers/checkpoint-parts.js'
 
 /** Four of the log's nine entries are durable. */

@@ -1,8 +1,8 @@
 import { expect, it } from 'vitest'
+import type { ReadableLog } from '../../../src/common/backend/log.js'
+import type { History } from '../../../src/common/history.js'
+import { positionAt } from '../../../src/common/position.js'
 import { PositionCheck } from '../../../src/consumers/state/position-check.js'
-import type { ReadableLog } from '../../../src/core/backend/log.js'
-import type { History } from '../../../src/core/history.js'
-import { positionAt } from '../../../src/core/position.js'
 import { at, epochs } from '../../helpers/consumers/checkpoint-parts.js'
 
 /** The log has nine entries. Those from 5 on have replaced the ones that at() refers to. */

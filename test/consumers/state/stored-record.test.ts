@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
+import { WalError } from '../../../src/common/errors.js'
 import { StoredRecord } from '../../../src/consumers/state/stored-record.js'
-import { WalError } from '../../../src/core/errors.js'
 import { at, storeAt } from '../../helpers/consumers/checkpoint-parts.js'
 
 const options = { takeOver: false, isSeek: false, prepare: async () => undefined }

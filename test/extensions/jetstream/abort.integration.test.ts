@@ -1,6 +1,6 @@
 import { ClosedConnectionError } from '@nats-io/nats-core'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import type { WalFollower } from '../../../src/core/types/log.js'
+import type { WalFollower } from '../../../src/common/types/log.js'
 import { copyWal } from '../../../src/extensions/admin/copy.js'
 import { LogStream } from '../../../src/extensions/jetstream/log-stream.js'
 import { Session } from '../../../src/extensions/jetstream/session.js'

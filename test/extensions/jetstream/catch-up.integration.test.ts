@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import type { Entry } from '../../../src/core/types/entries.js'
+import type { Entry } from '../../../src/common/types/entries.js'
 import { eventually, openFollower, openWriter, uniqueName } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { range } from '../../helpers/log-fixture.js'

@@ -1,9 +1,9 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { describe, expect, it } from 'vitest'
-import type { LogBackend } from '../../../src/core/backend/log.js'
-import { internalsOf } from '../../../src/core/internals.js'
-import type { Wal } from '../../../src/core/types/log.js'
+import type { LogBackend } from '../../../src/common/backend/log.js'
+import { internalsOf } from '../../../src/common/internals.js'
+import type { Wal } from '../../../src/common/types/log.js'
 import { intercept, withoutAnnouncements } from '../../helpers/jetstream/connections.js'
 import {
   eventually,

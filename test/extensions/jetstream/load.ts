@@ -1,6 +1,6 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect } from 'vitest'
-import type { Wal } from '../../../src/core/types/log.js'
+import type { Wal } from '../../../src/common/types/log.js'
 import { range } from '../../helpers/log-fixture.js'
 
 const PRODUCERS = 100

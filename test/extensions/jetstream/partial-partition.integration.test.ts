@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { NatsConnection } from '@nats-io/nats-core'
 import { expect, it } from 'vitest'
-import type { WalError } from '../../../src/core/errors.js'
+import type { WalError } from '../../../src/common/errors.js'
 import { eventually, openFollower, openWriter } from '../../helpers/jetstream/logs.js'
 import { range } from '../../helpers/log-fixture.js'
 import { IS_SOAK } from '../../helpers/tier.js'

@@ -1,6 +1,6 @@
 import { jetstreamManager } from '@nats-io/jetstream'
 import { describe, expect, it } from 'vitest'
-import type { Wal, WalFollower } from '../../../src/core/types/log.js'
+import type { Wal, WalFollower } from '../../../src/common/types/log.js'
 import { emptyState } from '../../../src/extensions/jetstream/control.js'
 import { LogStream } from '../../../src/extensions/jetstream/log-stream.js'
 import { Session } from '../../../src/extensions/jetstream/session.js'

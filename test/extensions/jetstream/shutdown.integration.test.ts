@@ -1,7 +1,7 @@
 import { finished } from 'node:stream/promises'
 import { transformSync } from 'rolldown/utils'
 import { describe, expect, it } from 'vitest'
-import type { Wal } from '../../../src/core/types/log.js'
+import type { Wal } from '../../../src/common/types/log.js'
 import { intercept, STREAM_FULL } from '../../helpers/jetstream/connections.js'
 import { openFollower, openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'

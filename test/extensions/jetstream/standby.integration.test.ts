@@ -1,7 +1,7 @@
 import { jetstreamManager } from '@nats-io/jetstream'
 import { type Msg, type NatsConnection, TimeoutError } from '@nats-io/nats-core'
 import { expect, it, onTestFinished } from 'vitest'
-import type { Wal } from '../../../src/core/types/log.js'
+import type { Wal } from '../../../src/common/types/log.js'
 import { type JetStreamWalOptions, openJetStreamWal } from '../../../src/extensions/jetstream/index.js'
 import { existingSubjects } from '../../../src/extensions/jetstream/settings.js'
 import { text } from '../../../src/index.js'

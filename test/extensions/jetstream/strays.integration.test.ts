@@ -5,7 +5,7 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import { MsgHdrsImpl, type NatsConnection } from '@nats-io/nats-core'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { text } from '../../../src/codec/encodings/encoding.js'
-import type { Wal } from '../../../src/core/types/log.js'
+import type { Wal } from '../../../src/common/types/log.js'
 import { health, openWal } from '../../../src/index.js'
 import { Gate, intercept } from '../../helpers/jetstream/connections.js'
 import {

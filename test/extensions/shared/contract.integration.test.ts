@@ -1,5 +1,5 @@
 import { beforeEach, describe, onTestFinished } from 'vitest'
-import { internalsOf } from '../../../src/core/internals.js'
+import { internalsOf } from '../../../src/common/internals.js'
 import { type ShareOptions, shareWal } from '../../../src/extensions/shared/index.js'
 import { type Encoding, text, type Wal } from '../../../src/index.js'
 import { appendSuite } from '../../contract/append-suite.js'

@@ -1,5 +1,5 @@
 import { expect, it, onTestFinished } from 'vitest'
-import { resize } from '../../../src/core/tuning.js'
+import { resize } from '../../../src/common/tuning.js'
 import type { Wal } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { CAN_SHARE } from '../../helpers/platform.js'

@@ -1,6 +1,6 @@
 import { beforeEach, describe } from 'vitest'
-import type { Log } from '../../../src/core/backend/log.js'
-import { internalsOf } from '../../../src/core/internals.js'
+import type { Log } from '../../../src/common/backend/log.js'
+import { internalsOf } from '../../../src/common/internals.js'
 import type { StreamInputOptions, Wal } from '../../../src/index.js'
 import { streamInputSuite } from '../../contract/stream-input-suite.js'
 import { writableSuite } from '../../contract/writable-suite.js'

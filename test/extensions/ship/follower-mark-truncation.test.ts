@@ -1,6 +1,6 @@
 import { readdirSync, renameSync } from 'node:fs'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import { shipperName } from '../../../src/core/hold-kind.js'
+import { shipperName } from '../../../src/common/hold-kind.js'
 import { backupWal, trimWal } from '../../../src/extensions/admin/index.js'
 import { directoryStore, shipWal, verifyArchive } from '../../../src/extensions/ship/index.js'
 import { followWal, openWal, text, type Wal } from '../../../src/index.js'

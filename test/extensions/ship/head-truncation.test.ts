@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import { internalsOf } from '../../../src/core/internals.js'
-import type { FileLog } from '../../../src/file-log/file-log.js'
+import { internalsOf } from '../../../src/common/internals.js'
+import type { FileLog } from '../../../src/file-backend/file-log.js'
 import type { Wal } from '../../../src/index.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { readAll, shippedLog } from '../../helpers/ship/fixture.js'

@@ -1,7 +1,7 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import type { File, FileSystem, OpenMode } from '../../../src/core/backend/file-system.js'
+import type { File, FileSystem, OpenMode } from '../../../src/common/backend/file-system.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { nodeFileSystem } from '../../../src/file-system/node.js'
 import fc from '../../helpers/fast-check.js'

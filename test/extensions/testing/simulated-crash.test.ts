@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { File } from '../../../src/core/backend/file-system.js'
+import type { File } from '../../../src/common/backend/file-system.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import fc from '../../helpers/fast-check.js'
 

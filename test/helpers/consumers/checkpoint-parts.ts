@@ -1,8 +1,8 @@
 import { MemoryCheckpoints } from '../../../src/checkpoints/memory-checkpoints.js'
+import type { RemoteCheckpointStore } from '../../../src/common/backend/checkpoint-store.js'
+import { SUPPORTS_ALL } from '../../../src/common/capabilities.js'
+import { positionAt } from '../../../src/common/position.js'
 import { type CheckpointConfig, openCheckpoint } from '../../../src/consumers/state/checkpoint-parts.js'
-import type { RemoteCheckpointStore } from '../../../src/core/backend/checkpoint-store.js'
-import { SUPPORTS_ALL } from '../../../src/core/capabilities.js'
-import { positionAt } from '../../../src/core/position.js'
 import { ManualClock } from '../manual-clock.js'
 
 export const epochs = [{ counter: 1, id: 'ab'.repeat(8), startIndex: 1 }]

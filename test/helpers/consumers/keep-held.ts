@@ -1,4 +1,4 @@
-import type { Wal } from '../../../src/core/types/log.js'
+import type { Wal } from '../../../src/common/types/log.js'
 
 export const KEEP_HELD = { keepHeld: true }
 

@@ -1,4 +1,4 @@
-import type { File, FileSystem } from '../../../src/core/backend/file-system.js'
+import type { File, FileSystem } from '../../../src/common/backend/file-system.js'
 import { nodeFileSystem } from '../../../src/file-system/node.js'
 
 /** Wraps a file system and counts calls by method and file, with keys such as `read segment`. */

@@ -12,7 +12,7 @@ import {
 } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import type { WalOptions } from '../../../src/core/types/opening.js'
+import type { WalOptions } from '../../../src/common/types/opening.js'
 import { openBytes } from '../open-log.js'
 import { execFileSync } from '../sync-process.js'
 import { tempDirectory } from '../temp-directory.js'

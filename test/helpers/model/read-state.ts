@@ -1,8 +1,8 @@
 import assert from 'node:assert/strict'
-import { isErased } from '../../../src/core/erased.js'
-import { internalsOf } from '../../../src/core/internals.js'
-import type { Entry } from '../../../src/core/types/entries.js'
-import type { WalFollower } from '../../../src/core/types/log.js'
+import { isErased } from '../../../src/common/erased.js'
+import { internalsOf } from '../../../src/common/internals.js'
+import type { Entry } from '../../../src/common/types/entries.js'
+import type { WalFollower } from '../../../src/common/types/log.js'
 import { deletedEntries, firstVersionOf, type LogState, type ModelEntry } from './oracle.js'
 
 /** The keys that workloads and fuzzer programs use. */

@@ -1,9 +1,9 @@
 // Readers over a backend, without the public API in between.
-import type { Log } from '../../../src/core/backend/log.js'
-import type { Cursor, EntryStream, ReadOptions, TailOptions } from '../../../src/core/types/reading.js'
+import type { Log } from '../../../src/common/backend/log.js'
+import type { Cursor, EntryStream, ReadOptions, TailOptions } from '../../../src/common/types/reading.js'
 import { iterate } from '../../../src/streams/iterator.js'
-import { readableRequest, replayRequest, tailRequest } from '../../../src/streams/read-options.js'
 import { readable } from '../../../src/streams/readable.js'
+import { readableRequest, replayRequest, tailRequest } from '../../../src/streams/reading/read-options.js'
 
 type Read<T> = number | TailOptions<T> | undefined
 export const replay = <T>(log: Log<T, never>, options?: number | ReadOptions<T>): Cursor<T> =>

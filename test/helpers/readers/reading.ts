@@ -9,7 +9,7 @@
  * The expected entries come from the test's own history. The log supplies only the timing that no model can predict: how
  * far it had committed at the call, and how far it had deleted at a delivery. Callers check both against their models.
  */
-import { internalsOf } from '../../../src/core/internals.js'
+import { internalsOf } from '../../../src/common/internals.js'
 import type { ReadableWal, WalError, WalFollower } from '../../../src/index.js'
 import type { Random } from '../random.js'
 import { type Delivered, newConsumer, type Request, viewIn, WAY_NAMES, WAYS, type WayName } from './ways.js'

@@ -1,7 +1,7 @@
 import { lastValueFrom, toArray } from 'rxjs'
 import { expect } from 'vitest'
-import type { ReadableWal } from '../../../src/core/types/log.js'
-import type { TailOptions } from '../../../src/core/types/reading.js'
+import type { ReadableWal } from '../../../src/common/types/log.js'
+import type { TailOptions } from '../../../src/common/types/reading.js'
 import { observe } from '../../../src/rxjs.js'
 import { collectIndexes } from '../log-fixture.js'
 

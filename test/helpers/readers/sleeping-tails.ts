@@ -1,6 +1,6 @@
 import { expect, vi } from 'vitest'
+import { BaseCursor } from '../../../src/engine/reading/base-cursor.js'
 import type { AppendableWal, ReadableWal } from '../../../src/index.js'
-import { BaseCursor } from '../../../src/log/reading/base-cursor.js'
 import { range } from '../log-fixture.js'
 
 const [TAILS, COMMITS] = [50, 20]

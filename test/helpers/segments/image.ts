@@ -1,5 +1,5 @@
-import type { WalOptions } from '../../../src/core/types/opening.js'
-import type { SegmentInfo } from '../../../src/core/types/reports.js'
+import type { WalOptions } from '../../../src/common/types/opening.js'
+import type { SegmentInfo } from '../../../src/common/types/reports.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { type BytesWal, directory, openBytes } from '../open-log.js'
 import { readAll, type Written } from '../small-log.js'

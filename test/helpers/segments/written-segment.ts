@@ -8,7 +8,7 @@ import {
   type FormatName,
 } from '../../../src/codec/record/format.js'
 import { storedPayload } from '../../../src/codec/record/stored-payload.js'
-import { encodeHeaders } from '../../../src/core/entry.js'
+import { encodeHeaders } from '../../../src/common/entry.js'
 import type { Walk, WindowRequest } from '../../../src/segments/reading/window.js'
 import fc from '../fast-check.js'
 import { headerFor } from './segment-bytes.js'

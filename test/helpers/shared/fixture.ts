@@ -3,7 +3,7 @@ import type { Socket } from 'node:net'
 import { join } from 'node:path'
 import { onTestFinished, vi } from 'vitest'
 import { LATEST_VERSION } from '../../../src/codec/record/format.js'
-import { internalsOf } from '../../../src/core/internals.js'
+import { internalsOf } from '../../../src/common/internals.js'
 import { type SharedWal, type ShareOptions, shareWal } from '../../../src/extensions/shared/index.js'
 import {
   encodeFrame,

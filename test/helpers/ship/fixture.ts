@@ -1,9 +1,9 @@
 import { setImmediate } from 'node:timers/promises'
 import { expect, onTestFinished } from 'vitest'
-import { shipperName } from '../../../src/core/hold-kind.js'
-import { internalsOf, type StoredHold } from '../../../src/core/internals.js'
-import type { Entry } from '../../../src/core/types/entries.js'
-import type { Wal, WalFollower } from '../../../src/core/types/log.js'
+import { shipperName } from '../../../src/common/hold-kind.js'
+import { internalsOf, type StoredHold } from '../../../src/common/internals.js'
+import type { Entry } from '../../../src/common/types/entries.js'
+import type { Wal, WalFollower } from '../../../src/common/types/log.js'
 import {
   type ArchiveStore,
   type RestoreOptions,

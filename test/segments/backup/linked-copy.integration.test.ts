@@ -1,7 +1,7 @@
 import { linkSync, mkdirSync, readdirSync, rmSync, statSync, unlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import type { Wal } from '../../../src/core/types/log.js'
+import type { Wal } from '../../../src/common/types/log.js'
 import { expectToolsAgree } from '../../helpers/agreement.js'
 import { closeAfterEach, openLogWithDefaults } from '../../helpers/open-log.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'

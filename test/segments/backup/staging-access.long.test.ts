@@ -2,7 +2,7 @@
 import * as fs from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import type { FileSystem, Identity } from '../../../src/core/backend/file-system.js'
+import type { FileSystem, Identity } from '../../../src/common/backend/file-system.js'
 import { backupWal } from '../../../src/extensions/admin/backup.js'
 import { nodeFileSystem } from '../../../src/file-system/node.js'
 import { openWal } from '../../../src/index.js'

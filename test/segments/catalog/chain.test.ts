@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import type { Manifest } from '../../../src/codec/metadata/manifest.js'
 import type { Epoch, SegmentHeader } from '../../../src/codec/record/format.js'
-import { WalError } from '../../../src/core/errors.js'
+import { WalError } from '../../../src/common/errors.js'
 import { buildChain, claimBound } from '../../../src/segments/catalog/chain.js'
 import type { SegmentFile } from '../../../src/segments/model/segment.js'
 

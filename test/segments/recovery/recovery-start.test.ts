@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import type { Wal } from '../../../src/core/types/log.js'
+import type { Wal } from '../../../src/common/types/log.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { nextTurn } from '../../../src/util/timers.js'
 import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'

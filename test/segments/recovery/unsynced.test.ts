@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import type { WalOptions } from '../../../src/core/types/opening.js'
+import type { WalOptions } from '../../../src/common/types/opening.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { openBytes } from '../../helpers/open-log.js'
 import { flipBit, readAll, segmentsIn } from '../../helpers/small-log.js'

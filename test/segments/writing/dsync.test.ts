@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import type { FileSystem } from '../../../src/core/backend/file-system.js'
+import type { FileSystem } from '../../../src/common/backend/file-system.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { SimulatedOperation } from '../../../src/extensions/testing/simulation/operation.js'
 import { mountSupportsDsync } from '../../../src/file-system/node/mount-type.js'

@@ -1,7 +1,7 @@
 import { cpSync, lstatSync, mkdirSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import type { Wal } from '../../../src/core/types/log.js'
+import type { Wal } from '../../../src/common/types/log.js'
 import { snapshotStore } from '../../../src/event-sourcing/snapshots/store.js'
 import { trimWal } from '../../../src/extensions/admin/index.js'
 import { expectToolsAgree } from '../../helpers/agreement.js'

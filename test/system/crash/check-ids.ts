@@ -1,4 +1,4 @@
-import { WalError } from '../../../src/core/errors.js'
+import { WalError } from '../../../src/common/errors.js'
 import type { ModelEntry } from '../../helpers/model/oracle.js'
 import { Violation } from '../../helpers/model/violation.js'
 import type { Harness } from './harness.js'

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import type { WalOptions } from '../../../src/core/types/opening.js'
+import type { WalOptions } from '../../../src/common/types/opening.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import { Oracle } from '../../helpers/model/oracle.js'
 import { Harness, type HarnessOptions } from './harness.js'

@@ -1,5 +1,5 @@
-import { resize, type Sizes } from '../../../src/core/tuning.js'
-import type { WalOptions } from '../../../src/core/types/opening.js'
+import { resize, type Sizes } from '../../../src/common/tuning.js'
+import type { WalOptions } from '../../../src/common/types/opening.js'
 import { EAGER_FILTERS, SMALL, UNOPTIMIZED } from '../../helpers/tuning.js'
 import type { Harness } from './harness.js'
 

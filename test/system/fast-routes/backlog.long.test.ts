@@ -1,7 +1,7 @@
 /* A read model's run joins the chunks of a backlog, and decodes each entry only when it applies it. */
 
 import { expect, test, vi } from 'vitest'
-import { internalsOf } from '../../../src/core/internals.js'
+import { internalsOf } from '../../../src/common/internals.js'
 import { keepView } from '../../../src/event-sourcing/projections/keep-view.js'
 import type { View } from '../../../src/event-sourcing/projections/view.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'

@@ -14,7 +14,7 @@ import {
 import { indexSeed } from '../../../src/codec/bytes/u64.js'
 import { wasmCodec } from '../../../src/codec/bytes/wasm.js'
 import { FLAG_ENDS_BATCH } from '../../../src/codec/record/format.js'
-import { resize, type Sizes } from '../../../src/core/tuning.js'
+import { resize, type Sizes } from '../../../src/common/tuning.js'
 import fc from '../../helpers/fast-check.js'
 import { headerFor } from '../../helpers/segments/segment-bytes.js'
 

@@ -1,10 +1,10 @@
 /* A follower's tail reads a new commit at once, into a buffer that it reuses. `inlineIo: false` selects the general code. */
 
 import { expect, test } from 'vitest'
-import { internalsOf } from '../../../src/core/internals.js'
+import { internalsOf } from '../../../src/common/internals.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import type { FileLog } from '../../../src/file-log/file-log.js'
-import { follow } from '../../../src/file-log/follow.js'
+import type { FileLog } from '../../../src/file-backend/file-log.js'
+import { follow } from '../../../src/file-backend/follow.js'
 import { bytes, type Encoding, text, type Wal } from '../../../src/index.js'
 import fc from '../../helpers/fast-check.js'
 import { ManualClock } from '../../helpers/manual-clock.js'

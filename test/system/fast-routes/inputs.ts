@@ -1,4 +1,4 @@
-import type { EntryInput } from '../../../src/core/types/entries.js'
+import type { EntryInput } from '../../../src/common/types/entries.js'
 import fc from '../../helpers/fast-check.js'
 
 /** Keys on both sides of each condition that selects a route: ASCII, escapes in JSON, and the longest. */

@@ -27,7 +27,7 @@ async function loadBuild() {
   return {
     ...(await import('../../../src/codec/bytes/wasm.js')),
     ...(await import('../../../src/codec/encodings/encoding.js')),
-    ...(await import('../../../src/file-log/open.js')),
+    ...(await import('../../../src/file-backend/open.js')),
     ...(await import('../../../src/extensions/http/index.js')),
   }
 }

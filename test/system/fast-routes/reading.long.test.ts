@@ -1,12 +1,12 @@
 /* Readers, key tables and producer replays skip what they do not need. Their answers must not show it. */
 
 import { expect, test } from 'vitest'
-import { cursorForCopy, type ReadableLog } from '../../../src/core/backend/log.js'
-import { copyEntry, type StoredEntry, verbatimInput } from '../../../src/core/entry.js'
-import { internalsOf } from '../../../src/core/internals.js'
-import { entryProducer } from '../../../src/core/keys.js'
-import type { Entry } from '../../../src/core/types/entries.js'
-import type { Wal } from '../../../src/core/types/log.js'
+import { cursorForCopy, type ReadableLog } from '../../../src/common/backend/log.js'
+import { copyEntry, type StoredEntry, verbatimInput } from '../../../src/common/entry.js'
+import { internalsOf } from '../../../src/common/internals.js'
+import { entryProducer } from '../../../src/common/keys.js'
+import type { Entry } from '../../../src/common/types/entries.js'
+import type { Wal } from '../../../src/common/types/log.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import fc from '../../helpers/fast-check.js'
 import { openLog } from '../../helpers/open-log.js'

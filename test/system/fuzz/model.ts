@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
-import type { Entry } from '../../../src/core/types/entries.js'
-import type { WalFollower } from '../../../src/core/types/log.js'
+import type { Entry } from '../../../src/common/types/entries.js'
+import type { WalFollower } from '../../../src/common/types/log.js'
 import {
   type Change,
   deletedEntries,

@@ -1,4 +1,4 @@
-import type { WalOptions } from '../../../src/core/types/opening.js'
+import type { WalOptions } from '../../../src/common/types/opening.js'
 import { Random } from '../../../src/extensions/testing/simulation/random.js'
 
 const WEIGHTS = {

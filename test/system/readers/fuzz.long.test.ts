@@ -1,7 +1,7 @@
 // Random readers of a shared log beside appends, retention and truncations. The programs of ../fuzz need a whole Wal.
 // A seed fixes the calls, but their timing depends on real I/O. Repeat a seed to see a failure again.
 import { expect, onTestFinished, test } from 'vitest'
-import { internalsOf } from '../../../src/core/internals.js'
+import { internalsOf } from '../../../src/common/internals.js'
 import { followWal, json, type ReadableWal, type Wal } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { CAN_SHARE } from '../../helpers/platform.js'

@@ -1,7 +1,7 @@
 // Damages a copy of an application's log, and follows the runbook: verify, the way through the archive, and a repair.
 import assert from 'node:assert/strict'
-import type { Context } from '../../../src/cli/run.js'
-import { run as ship } from '../../../src/cli/ship.js'
+import { run as ship } from '../../../src/cli/commands/ship.js'
+import type { Context } from '../../../src/cli/support/run.js'
 import { repairWal, verifyWal } from '../../../src/extensions/admin/index.js'
 import { directoryStore, restoreWal } from '../../../src/extensions/ship/index.js'
 import { Random } from '../../../src/extensions/testing/simulation/random.js'

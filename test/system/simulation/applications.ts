@@ -1,4 +1,4 @@
-import { resize } from '../../../src/core/tuning.js'
+import { resize } from '../../../src/common/tuning.js'
 import { Random } from '../../helpers/random.js'
 import { calls } from './calls/application.js'
 import { corrections } from './corrections/application.js'

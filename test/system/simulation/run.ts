@@ -1,4 +1,4 @@
-import type { Sizes } from '../../../src/core/tuning.js'
+import type { Sizes } from '../../../src/common/tuning.js'
 import type { Random } from '../../helpers/random.js'
 import { clock, runTimers, SECOND } from './time.js'
 

@@ -1,7 +1,7 @@
 // The log of one cell, and the steps that states, calls and sequels share. Each step tells the oracle what it claims.
 import { Subject } from 'rxjs'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { follow } from '../../../src/file-log/follow.js'
+import { follow } from '../../../src/file-backend/follow.js'
 import { text, type Wal, type WalError, type WalFollower } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { Disk } from '../../helpers/disks/disk.js'

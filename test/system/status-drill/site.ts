@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { expect, vi } from 'vitest'
-import type { Problem } from '../../../src/core/types/reports.js'
+import type { Problem } from '../../../src/common/types/reports.js'
 import { fromRoot } from '../../helpers/project.js'
 import { spawnSync } from '../../helpers/sync-process.js'
 

@@ -6,9 +6,9 @@
  * pruning only deletes a prefix. A reader that finds an object deleted therefore lists again and continues.
  */
 import { assertLittleEndian } from '../../../codec/byte-order.js'
-import { WalError } from '../../../core/errors.js'
-import type { IndexRange } from '../../../core/types/reports.js'
-import { integerOf, objectWith, rules, secret } from '../../../core/validate.js'
+import { WalError } from '../../../common/errors.js'
+import type { IndexRange } from '../../../common/types/reports.js'
+import { integerOf, objectWith, rules, secret } from '../../../common/validate.js'
 import { bisect } from '../../../util/arrays.js'
 import { isCount, isTime } from '../../../util/shape.js'
 import { type ArchiveStore, StoreError } from '../stores/store.js'

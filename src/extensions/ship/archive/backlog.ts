@@ -15,7 +15,7 @@
  * The manifest counts an erasure after its deletions are visible, and before its first stub is written. So a state with
  * the count that was read after some bytes has the deletions for all of their stubs.
  */
-import { survivingIndex } from '../../../core/position.js'
+import { survivingIndex } from '../../../common/position.js'
 import type { DurableState } from '../../../segments/follower/durable-state.js'
 import type { Archive, EntryRange } from './archive.js'
 import type { Extent, RestorePoint } from './object.js'

@@ -37,7 +37,7 @@
  * marker that was already true.
  */
 import type { Manifest } from '../../../codec/metadata/manifest.js'
-import { WalError } from '../../../core/errors.js'
+import { WalError } from '../../../common/errors.js'
 import { probeConditionalWrites } from '../stores/probe.js'
 import { type Archive, type EntryRange, objectName, objectRef } from './archive.js'
 import {

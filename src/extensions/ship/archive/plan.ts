@@ -1,7 +1,7 @@
 // Works out which extents make up a state of the log, and which entries a hole in the archive affects.
 
 import type { Epoch } from '../../../codec/record/format.js'
-import { survivingIndex } from '../../../core/position.js'
+import { survivingIndex } from '../../../common/position.js'
 import { bisect } from '../../../util/arrays.js'
 import { type Archive, type EntryRange, type Hole, hasEntries, type LocatedExtent, objectName } from './archive.js'
 import { type Extent, HEADER_BYTES, type RestorePoint, type SegmentRef, tryDecodeHeader } from './object.js'

@@ -10,7 +10,7 @@
  * pruned object, so pruning needs no lock and is safe however long it is delayed. After a crash in step 3, the next
  * run deletes the rest.
  */
-import { checkArgument, checkOptions, rules } from '../../../core/validate.js'
+import { checkArgument, checkOptions, rules } from '../../../common/validate.js'
 import { systemClock } from '../../../util/clock.js'
 import type { ArchiveStore } from '../stores/store.js'
 import { wrapStoreError } from '../stores/store-client.js'

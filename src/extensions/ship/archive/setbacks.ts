@@ -4,7 +4,7 @@
  * restore point one millisecond after the previous one, and notes its own clock readings in a setback. Every later
  * point repeats the setbacks, so that a restore knows which times are ambiguous.
  */
-import { WalError } from '../../../core/errors.js'
+import { WalError } from '../../../common/errors.js'
 import type { Archive } from './archive.js'
 import type { RestorePoint, Setback } from './object.js'
 

@@ -1,6 +1,6 @@
 import { allocateMemory } from '../../../codec/bytes/memory.js'
-import type { IndexRange } from '../../../core/types/reports.js'
-import { checkArgument, checkOptions, integerOf, rules } from '../../../core/validate.js'
+import type { IndexRange } from '../../../common/types/reports.js'
+import { checkArgument, checkOptions, integerOf, rules } from '../../../common/validate.js'
 import type { Walk } from '../../../segments/reading/window.js'
 import { systemClock } from '../../../util/clock.js'
 import type { ArchiveStore } from '../stores/store.js'

@@ -1,8 +1,8 @@
 // Works out what a restore gives each scanLog() view. verifyArchive() uses the same plan, so that both report the same.
 
-import { viewHoldName } from '../../../core/hold-kind.js'
-import { positionAt } from '../../../core/position.js'
-import { VIEW_RECOVERY } from '../../../core/view-advice.js'
+import { viewHoldName } from '../../../common/hold-kind.js'
+import { positionAt } from '../../../common/position.js'
+import { VIEW_RECOVERY } from '../../../common/view-advice.js'
 import { canRebuildView } from '../../../segments/snapshots/can-rebuild.js'
 import { StoreError } from '../stores/store.js'
 import { isCold, reasonWithRemedy } from '../stores/store-client.js'

@@ -1,7 +1,7 @@
 import { randomBytes } from 'node:crypto'
 import { dirname } from 'node:path'
 import type { Format } from '../../../codec/record/format.js'
-import type { File, FileSystem } from '../../../core/backend/file-system.js'
+import type { File, FileSystem } from '../../../common/backend/file-system.js'
 import { renameFile } from '../../../file-system/rename.js'
 import { readSegmentFile } from '../../../segments/catalog/load.js'
 import { predecessorOf } from '../../../segments/model/ends.js'

@@ -5,7 +5,7 @@
  * The archive does not record what replaces an entry. But every restorable point has the replacements for its own
  * removals (see backlog.ts). So a removal is harmless if a point that ends within the restored log had applied it.
  */
-import { originIndex } from '../../../core/position.js'
+import { originIndex } from '../../../common/position.js'
 import { type Archive, type EntryRange, hasEntries } from '../archive/archive.js'
 import { isRestorable, type RestorePoint } from '../archive/object.js'
 import { commonHistory, type Plan } from '../archive/plan.js'

@@ -1,5 +1,5 @@
 import { dirname } from 'node:path'
-import type { FileSystem } from '../../../core/backend/file-system.js'
+import type { FileSystem } from '../../../common/backend/file-system.js'
 import { syncDirectory } from '../../../file-system/sync-directory.js'
 import { makeDirectory } from '../../../file-system/sync-parent.js'
 import { writeFully } from '../../../file-system/transfer.js'

@@ -1,6 +1,6 @@
-import { shipperName } from '../../../core/hold-kind.js'
-import type { StoredHold, WalInternals } from '../../../core/internals.js'
-import { survivingIndex } from '../../../core/position.js'
+import { shipperName } from '../../../common/hold-kind.js'
+import type { StoredHold, WalInternals } from '../../../common/internals.js'
+import { survivingIndex } from '../../../common/position.js'
 import type { Clock } from '../../../util/clock.js'
 import type { ShipEvents, ShipOptions } from '../types.js'
 

@@ -1,4 +1,4 @@
-import type { WalEvents } from '../../../core/types/events.js'
+import type { WalEvents } from '../../../common/types/events.js'
 
 /** Remembers the last entry that a log had before it last became empty. Indexes that reset() skips never had entries. */
 export class EmptiedIndex {

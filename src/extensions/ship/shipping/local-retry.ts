@@ -1,4 +1,4 @@
-import { WalError } from '../../../core/errors.js'
+import { WalError } from '../../../common/errors.js'
 import { isMissing } from '../../../file-system/errno.js'
 import { ScanFailure } from '../../../segments/reading/scan.js'
 import { backoffDelay } from '../../../util/backoff.js'

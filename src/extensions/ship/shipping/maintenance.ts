@@ -1,4 +1,4 @@
-import { WalError } from '../../../core/errors.js'
+import { WalError } from '../../../common/errors.js'
 import type { Clock } from '../../../util/clock.js'
 import { type Archive, BLOCK_WIDTHS, DeleteDenied, hasEntries, type ObjectRef } from '../archive/archive.js'
 import { compact } from '../archive/compaction.js'

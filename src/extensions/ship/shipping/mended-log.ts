@@ -17,11 +17,11 @@
  * can be stale, so only the end of the newest segment shows it. If that is lost, the command fails.
  */
 
-import type { File, FileSystem } from '../../../core/backend/file-system.js'
-import { CORRUPTION_RUNBOOK } from '../../../core/corruption.js'
-import { WalError } from '../../../core/errors.js'
-import { sizes } from '../../../core/tuning.js'
-import type { Finding, SegmentInfo } from '../../../core/types/reports.js'
+import type { File, FileSystem } from '../../../common/backend/file-system.js'
+import { CORRUPTION_RUNBOOK } from '../../../common/corruption.js'
+import { WalError } from '../../../common/errors.js'
+import { sizes } from '../../../common/tuning.js'
+import type { Finding, SegmentInfo } from '../../../common/types/reports.js'
 import { ignoreMissing } from '../../../file-system/errno.js'
 import { currentLockOwner, mayBeAlive } from '../../../file-system/lock/owner.js'
 import type { BadBlocks } from '../../../integrity/bad-blocks.js'

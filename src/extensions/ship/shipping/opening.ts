@@ -1,7 +1,7 @@
 /* Takes a shipper from its opening phase to its shipping phase. See phases.ts. */
 import { randomBytes } from 'node:crypto'
-import { WalError } from '../../../core/errors.js'
-import type { WalInternals } from '../../../core/internals.js'
+import { WalError } from '../../../common/errors.js'
+import type { WalInternals } from '../../../common/internals.js'
 import type { DurableState } from '../../../segments/follower/durable-state.js'
 import type { Clock } from '../../../util/clock.js'
 import type { Archive } from '../archive/archive.js'

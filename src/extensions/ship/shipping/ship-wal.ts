@@ -1,6 +1,6 @@
-import { WalError } from '../../../core/errors.js'
-import { closersOf, internalsOf, localLogRule, shippersOf } from '../../../core/internals.js'
-import type { Wal, WalBase } from '../../../core/types/log.js'
+import { WalError } from '../../../common/errors.js'
+import { closersOf, internalsOf, localLogRule, shippersOf } from '../../../common/internals.js'
+import type { Wal, WalBase } from '../../../common/types/log.js'
 import {
   checkArgument,
   checkOptions,
@@ -11,7 +11,7 @@ import {
   optionsOf,
   rules,
   secret,
-} from '../../../core/validate.js'
+} from '../../../common/validate.js'
 import { type Clock, systemClock } from '../../../util/clock.js'
 import { storeRule } from '../archive/archive.js'
 import { KEY_ID_MAX_BYTES } from '../archive/object.js'

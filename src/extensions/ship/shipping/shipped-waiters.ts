@@ -1,4 +1,4 @@
-import type { WalInternals } from '../../../core/internals.js'
+import type { WalInternals } from '../../../common/internals.js'
 import { abortable } from '../../../util/abort.js'
 import { bestEffort } from '../../../util/promises.js'
 import { IndexWaiters } from '../../../util/waiters.js'

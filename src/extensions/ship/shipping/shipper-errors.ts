@@ -1,6 +1,6 @@
 /* The errors of a shipper, with their advice. */
-import { reasonOf, WalError } from '../../../core/errors.js'
-import { shipperName } from '../../../core/hold-kind.js'
+import { reasonOf, WalError } from '../../../common/errors.js'
+import { shipperName } from '../../../common/hold-kind.js'
 import { ioError } from '../../../file-system/io-error.js'
 import { ScanFailure } from '../../../segments/reading/scan.js'
 import type { ShipEvents } from '../types.js'

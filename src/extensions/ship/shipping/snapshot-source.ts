@@ -1,5 +1,5 @@
 import { createHash } from 'node:crypto'
-import type { File, FileSystem } from '../../../core/backend/file-system.js'
+import type { File, FileSystem } from '../../../common/backend/file-system.js'
 import { readFully } from '../../../file-system/transfer.js'
 import { checkSnapshot, readStateOffset } from '../../../segments/snapshots/snapshot-file.js'
 import { bestEffort } from '../../../util/promises.js'

@@ -1,5 +1,5 @@
-import { reasonOf, type WalError } from '../../../core/errors.js'
-import type { WalInternals } from '../../../core/internals.js'
+import { reasonOf, type WalError } from '../../../common/errors.js'
+import type { WalInternals } from '../../../common/internals.js'
 import type { Clock } from '../../../util/clock.js'
 import type { Archive } from '../archive/archive.js'
 import type { ShipEvents, ShipStats } from '../types.js'

@@ -1,5 +1,5 @@
 import type { Epoch } from '../../../codec/record/format.js'
-import { survivingIndex } from '../../../core/position.js'
+import { survivingIndex } from '../../../common/position.js'
 import type { Clock } from '../../../util/clock.js'
 import type { CommitSample, RestorePoint } from '../archive/object.js'
 import { addToSetbacks, MAX_CLOCK_SKEW_MS } from '../archive/setbacks.js'

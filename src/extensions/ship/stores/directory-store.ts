@@ -1,6 +1,6 @@
 import { randomBytes } from 'node:crypto'
 import { dirname, resolve } from 'node:path'
-import { checkArgument, rules } from '../../../core/validate.js'
+import { checkArgument, rules } from '../../../common/validate.js'
 import { ignoreMissing, isMissing, isNoSpace } from '../../../file-system/errno.js'
 import { nodeFileSystem as fs } from '../../../file-system/node.js'
 import { removeIfExists } from '../../../file-system/remove-file.js'

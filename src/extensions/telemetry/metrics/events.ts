@@ -1,7 +1,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import { canAppend, internalsOf } from '../../../core/internals.js'
-import type { DropInfo, WalEvents } from '../../../core/types/events.js'
-import type { WalBase } from '../../../core/types/log.js'
+import { canAppend, internalsOf } from '../../../common/internals.js'
+import type { DropInfo, WalEvents } from '../../../common/types/events.js'
+import type { WalBase } from '../../../common/types/log.js'
 import { METRICS, type MetricName } from './list.js'
 
 export interface MetricSink {

@@ -1,4 +1,4 @@
-import type { Identity } from '../../../core/backend/file-system.js'
+import type { Identity } from '../../../common/backend/file-system.js'
 import { errnoError } from './errors.js'
 import { FileNode } from './file-node.js'
 import { toSimulatedPath } from './path.js'

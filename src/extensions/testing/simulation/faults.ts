@@ -1,4 +1,4 @@
-import { refusePromise } from '../../../core/callbacks.js'
+import { refusePromise } from '../../../common/callbacks.js'
 import { type ErrnoName, errnoError } from './errors.js'
 import type { SimulatedOperation } from './operation.js'
 

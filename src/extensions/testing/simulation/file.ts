@@ -1,4 +1,4 @@
-import type { File, Identity } from '../../../core/backend/file-system.js'
+import type { File, Identity } from '../../../common/backend/file-system.js'
 import type { Disk } from './disk.js'
 import type { Call, Effect, FileHost } from './effect.js'
 import { errnoError, misuseError } from './errors.js'

@@ -1,4 +1,4 @@
-import { resize } from '../../../../src/core/tuning.js'
+import { resize } from '../../../../src/common/tuning.js'
 import { Random } from '../../../../src/extensions/testing/simulation/random.js'
 import { Violation } from '../../../helpers/model/violation.js'
 import { seedRandomBytes } from '../determinism.js'

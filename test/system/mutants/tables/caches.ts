@@ -1,7 +1,7 @@
 import type { Mutant } from '../mutant.js'
 
-const READ_SIDE = 'src/file-log/reading/read-side.ts'
-const ENTRY_CACHE = 'src/file-log/reading/entry-cache.ts'
+const READ_SIDE = 'src/file-backend/reading/read-side.ts'
+const ENTRY_CACHE = 'src/file-backend/reading/entry-cache.ts'
 
 export const CACHES: readonly Mutant[] = [
   {
@@ -9,21 +9,21 @@ export const CACHES: readonly Mutant[] = [
     file: READ_SIDE,
     from: '    this.#entries.clear()\n    this.tailCache.clear()',
     to: '    this.#entries.clear()',
-    suites: ['test/file-log/reading/entry-cache.test.ts'],
+    suites: ['test/file-backend/reading/entry-cache.test.ts'],
   },
   {
     name: 'the entry cache answers for another index in the same slot',
     file: ENTRY_CACHE,
     from: 'if (this.#slots[slot] !== index) return undefined',
     to: '',
-    suites: ['test/file-log/reading/entry-cache.test.ts'],
+    suites: ['test/file-backend/reading/entry-cache.test.ts'],
   },
   {
     name: 'the tail cache continues across a gap',
-    file: 'src/file-log/reading/tail-cache.ts',
+    file: 'src/file-backend/reading/tail-cache.ts',
     from: 'if (leavesGap) this.clear()',
     to: '',
-    suites: ['test/file-log/reading/tail-cache.long.test.ts'],
+    suites: ['test/file-backend/reading/tail-cache.long.test.ts'],
   },
   {
     name: 'an outdated producer state is used for the recovery start',

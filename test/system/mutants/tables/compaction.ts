@@ -1,10 +1,10 @@
 import type { Mutant } from '../mutant.js'
 
-const COMPACTOR = 'src/file-log/rewriting/compactor.ts'
-const REWRITER = 'src/file-log/rewriting/rewriter.ts'
+const COMPACTOR = 'src/file-backend/rewriting/compactor.ts'
+const REWRITER = 'src/file-backend/rewriting/rewriter.ts'
 const STORE = 'src/segments/writing/segment-store.ts'
-const ERASURE = ['test/file-log/rewriting/erasure.test.ts']
-const FAULTS = ['test/file-log/rewriting/faults.long.test.ts']
+const ERASURE = ['test/file-backend/rewriting/erasure.test.ts']
+const FAULTS = ['test/file-backend/rewriting/faults.long.test.ts']
 
 export const COMPACTION: readonly Mutant[] = [
   {
@@ -23,7 +23,7 @@ export const COMPACTION: readonly Mutant[] = [
   },
   {
     name: 'compaction does not wait for backups',
-    file: 'src/file-log/file-log.ts',
+    file: 'src/file-backend/file-log.ts',
     from: 'backups: this.#backups,',
     to: 'backups: { isRunning: false, idle: async () => undefined },',
     suites: FAULTS,

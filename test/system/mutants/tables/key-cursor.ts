@@ -1,9 +1,9 @@
 import type { Mutant } from '../mutant.js'
 
-const CURSOR = 'src/log/reading/key-cursor.ts'
-const QUEUE = 'src/log/reading/key-queue.ts'
+const CURSOR = 'src/engine/reading/key-cursor.ts'
+const QUEUE = 'src/engine/reading/key-queue.ts'
 
-const EDGE_CASES = ['test/file-log/keys/key-cursor.test.ts']
+const EDGE_CASES = ['test/file-backend/keys/key-cursor.test.ts']
 const READS = {
   suites: ['test/contract/wal.test.ts', 'test/contract/faults.test.ts'],
   tests: 'reading by key|a key cursor',

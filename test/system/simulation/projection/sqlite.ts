@@ -1,6 +1,6 @@
 // A stand-in for SQLite in WAL mode. Power loss can undo every commit since the last one that was synced.
 
-import { parsePosition } from '../../../../src/core/position.js'
+import { parsePosition } from '../../../../src/common/position.js'
 import type { Random } from '../../../helpers/random.js'
 import { clock } from '../time.js'
 

@@ -1,0 +1,87 @@
+/* Names the holds that stop a deletion, and says how to release them. */
+import type { RetentionHold } from '../common/backend/holds.js'
+import { WalError } from '../common/errors.js'
+import { HOLD_RULES, type HoldKind, stops, viewOfHold, viewsOfHolds } from '../common/hold-kind.js'
+import { retiringAdvice } from '../common/view-advice.js'
+import { neededFrom } from './holds.js'
+
+const FULL_LOG_RUNBOOK = 'walrus-wal/docs/operations/runbook.md#the-log-has-reached-maxbytes'
+
+type NamedHold = Pick<RetentionHold, 'name' | 'kind' | 'lacksCheckpoint'>
+
+/** A hold, or something else that keeps entries, such as a backup. */
+export interface Obstacle {
+  /** See `WalError.heldBy`. */
+  label: string
+  /** Sentences that say what to do about it. */
+  step: string
+}
+
+/** A hold, for the command and the inspector. */
+export interface HoldReport extends Obstacle {
+  /** As in consumers(), or `snapshots/<name>`. */
+  name: string
+  kind: HoldKind
+  /** The first index that it keeps. */
+  from: number
+  /** Whether a limit of retention waits for it. */
+  pausesLog: boolean
+}
+
+/** What keeps retention from freeing space, for the error of a paused log. */
+export interface BlockingHolds {
+  /** See `WalError.heldBy`. */
+  heldBy: string[]
+  /** Sentences that name the holds and say what to do. Each starts with a space, so it can be added to a message. */
+  advice: string
+}
+
+/** A listed name stands in for a consumer or a view. If that view has a hold of its own, it is not also a consumer. */
+function withoutStandIns<H extends NamedHold>(holds: readonly H[]): H[] {
+  const views = new Set(viewsOfHolds(holds))
+  return holds.filter(({ name, lacksCheckpoint }) => !(lacksCheckpoint && views.has(name)))
+}
+
+function obstacleOf({ name, kind, lacksCheckpoint }: NamedHold): Obstacle {
+  const { label, step } = HOLD_RULES[kind]
+  const unstarted = `'${name}' has no checkpoint. If it is a view of scanLog(), call subscribe() on it. Remove a retired reader from retention.holdForConsumers. `
+  return { label: label(name), step: (lacksCheckpoint ? unstarted : '') + step(name) }
+}
+
+/** Each label and each step appears once. */
+function summarize(holds: readonly NamedHold[], others: readonly Obstacle[] = []) {
+  const obstacles = [...withoutStandIns(holds).map(obstacleOf), ...others]
+  const heldBy = [...new Set(obstacles.map(({ label }) => label))]
+  return { heldBy, names: heldBy.join(' and '), steps: [...new Set(obstacles.map(({ step }) => step))].join(' ') }
+}
+
+/** The lowest hold comes first. */
+export function reportHolds(holds: readonly RetentionHold[]): HoldReport[] {
+  const reports = withoutStandIns(holds).map(hold => {
+    const { name, kind } = hold
+    return { name, kind, from: neededFrom(hold), pausesLog: stops(kind, 'limit'), ...obstacleOf(hold) }
+  })
+  return reports.sort((a, b) => a.from - b.from)
+}
+
+export function describeHolds(holds: readonly NamedHold[], others: readonly Obstacle[] = []): BlockingHolds {
+  const { heldBy, names, steps } = summarize(holds, others)
+  if (heldBy.length === 0) return { heldBy, advice: '' }
+  return { heldBy, advice: ` The oldest entries are held by ${names}. ${steps} See ${FULL_LOG_RUNBOOK}` }
+}
+
+/** The refusal of a truncateBefore() that would pass the holds of these views. */
+export function unsavedEntriesError(log: string, index: number, views: readonly NamedHold[]): WalError {
+  const { heldBy, names } = summarize(views)
+  const view = viewOfHold(views[0]!.name)!
+  const message = `truncateBefore(${index}) removed nothing from ${log}, because some of those entries are in no snapshot of ${names}. Pass { keepHeld: true } to delete only what has been saved. Or subscribe to the view of scanLog(), and await waitForProcessed('${view}', ${index - 1}) first. ${retiringAdvice(view)}`
+  return new WalError('WAL_UNSUPPORTED', message, { index, heldBy })
+}
+
+/** The refusal of a truncateBefore() that would pass any other holds. */
+export function unprocessedEntriesError(log: string, index: number, holds: readonly NamedHold[]): WalError {
+  const { heldBy, names, steps } = summarize(holds)
+  const advice = [steps, ...new Set(holds.flatMap(({ kind }) => HOLD_RULES[kind].retire ?? []))].join(' ')
+  const message = `truncateBefore(${index}) removed nothing from ${log}, because some of those entries are still needed by ${names}. Pass { keepHeld: true } to delete only what nobody needs, or await waitForProcessed() or the shipper's flush() first. ${advice} Only to drop that backlog for good, pass { keepHeld: false }.`
+  return new WalError('WAL_UNSUPPORTED', message, { index, heldBy })
+}

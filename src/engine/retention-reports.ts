@@ -1,0 +1,112 @@
+import type { RetentionHold } from '../common/backend/holds.js'
+import { HOLD_RULES, viewOfHold } from '../common/hold-kind.js'
+import { isListed, type ResolvedRetention } from '../common/options.js'
+import type { Logger } from '../common/types/opening.js'
+import type { Clock } from '../util/clock.js'
+import type { EventPublisher } from './event-publisher.js'
+import { isRunning } from './holds.js'
+
+/** A hold counts as advancing for this long after it has moved. A paused log looks at it at least every 5 s. */
+const ADVANCING_MS = 10_000
+
+type ReportedHold = Pick<RetentionHold, 'name' | 'kind' | 'isRunning' | 'onHeld'>
+
+/** The warnings and events of retention, for every backend. */
+export class RetentionReports {
+  droppedEntries = 0
+  readonly #publisher: Pick<EventPublisher, 'publishEvent'>
+  readonly #logger: Logger
+  readonly #logFields: object
+  readonly #clock: Clock
+  readonly #options: ResolvedRetention | undefined
+  /** The names of the holds whose last report was no warning. */
+  readonly #unwarned = new Set<string>()
+  #neededFrom = Infinity
+  #advancedAt = -Infinity
+  #behindSince: number | undefined
+
+  constructor(
+    publisher: Pick<EventPublisher, 'publishEvent'>,
+    logger: Logger,
+    logFields: object,
+    clock: Clock,
+    options: ResolvedRetention | undefined,
+  ) {
+    this.#options = options
+    this.#publisher = publisher
+    this.#logger = logger
+    this.#logFields = logFields
+    this.#clock = clock
+  }
+
+  /**
+   * Records the first index that the slowest hold needs, or Infinity if there is none. `isBehind` says that retention
+   * could have to wait for it.
+   */
+  observeHolds(neededFrom: number, isBehind: boolean): void {
+    if (neededFrom > this.#neededFrom) this.#advancedAt = this.#clock.monotonic()
+    this.#neededFrom = neededFrom
+    if (isBehind) this.#behindSince ??= this.#clock.monotonic()
+    else this.#behindSince = undefined
+  }
+
+  /** After a start or an idle period, even a healthy hold has not had the time to advance. */
+  get isLagRecent(): boolean {
+    return this.#behindSince !== undefined && this.#clock.monotonic() - this.#behindSince < ADVANCING_MS
+  }
+
+  /** While this is true, waiting at `retention.maxBytes` is ordinary backpressure, which needs nobody's attention. */
+  get isHoldAdvancing(): boolean {
+    return this.#clock.monotonic() - this.#advancedAt < ADVANCING_MS
+  }
+
+  /**
+   * Reports a hold that has grown. `maxBytes` is the space that the log can use. `onlyPauses` says that using it up
+   * neither drops entries nor fills the disk.
+   */
+  held(hold: ReportedHold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
+    this.#logHeld(hold, heldBytes, maxBytes, onlyPauses)
+    this.#publisher.publishEvent('held', { consumer: hold.name, heldBytes, maxBytes })
+    hold.onHeld?.({ heldBytes, maxBytes })
+  }
+
+  /** For a hold that has not grown. Warns once if its last report was routine, and it has stalled since. */
+  stillHeld(hold: ReportedHold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
+    if (this.#unwarned.has(hold.name) && !this.#isRoutine(hold)) this.#logHeld(hold, heldBytes, maxBytes, onlyPauses)
+  }
+
+  /** A consumer that is neither running nor listed is probably retired, so it gets no time for its first advance. */
+  isExpected(hold: ReportedHold): boolean {
+    return isRunning(hold) || isListed(this.#options, viewOfHold(hold.name) ?? hold.name)
+  }
+
+  #isRoutine(hold: ReportedHold): boolean {
+    return this.isHoldAdvancing || (this.isLagRecent && this.isExpected(hold))
+  }
+
+  #logHeld(hold: ReportedHold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
+    const [logger, fields] = [this.#logger, { ...this.#logFields, consumer: hold.name, heldBytes, maxBytes }]
+    if (hold.kind === 'shipper') {
+      // Without a logger, `error` is what a process warning shows.
+      const error = `Entries are held by stopped shipper '${hold.name}'. Those entries are not archived. ${HOLD_RULES.shipper.step(hold.name)}`
+      logger.warn({ ...fields, error }, 'retention is delayed by a stopped shipper')
+      return
+    }
+
+    const isLarge = heldBytes >= maxBytes / 2
+    const isQuiet = this.#isRoutine(hold) && (onlyPauses || !isLarge)
+    if (isQuiet) this.#unwarned.add(hold.name)
+    else this.#unwarned.delete(hold.name)
+    if (isLarge)
+      logger[isQuiet ? 'debug' : 'warn'](fields, 'a lagging consumer holds half of the available space or more')
+    else logger[isQuiet ? 'info' : 'warn'](fields, 'retention is delayed by a lagging consumer')
+  }
+
+  /** Reports deleted entries that `holds` still needed. Does nothing for an empty range. */
+  dropped(firstIndex: number, lastIndex: number, holds: readonly { name: string }[]): void {
+    if (lastIndex < firstIndex) return
+    this.droppedEntries += lastIndex - firstIndex + 1
+    const consumers = [...new Set(holds.map(({ name }) => name))]
+    this.#publisher.publishEvent('drop', { firstIndex, lastIndex, consumers })
+  }
+}

@@ -1,0 +1,52 @@
+import { viewHoldName } from '../../common/hold-kind.js'
+import { internalsOf, type ViewHold } from '../../common/internals.js'
+import type { WalBase } from '../../common/types/log.js'
+import type { View } from './options.js'
+
+/** Returns what keeps the entries after a view's snapshot. */
+export function openHold<T, State>(wal: WalBase<T>, view: View<T, State>): ViewHold {
+  const { log, consumers } = internalsOf(wal)!
+  return log.follower === undefined ? consumers.attachView(view.name) : new FollowerHold(wal, view)
+}
+
+/** False for an unusable checkpoint, which holds every entry. */
+export function isStoredAfter({ storedIndex = 0 }: ViewHold, index: number): boolean {
+  return storedIndex > index && storedIndex !== Infinity
+}
+
+/** A follower stores no hold. It can only see one of the writer, and move that through the option `moveHold`. */
+class FollowerHold<T, State> implements ViewHold {
+  /** `moveHold` moves an ordinary consumer of the writer, which should have the name of the view. */
+  readonly name: string
+  readonly #wal: WalBase<T>
+  readonly #view: View<T, State>
+
+  constructor(wal: WalBase<T>, view: View<T, State>) {
+    this.name = view.name
+    this.#wal = wal
+    this.#view = view
+  }
+
+  get storedIndex(): number | undefined {
+    const { isReplica, moveHold } = this.#view
+    if (!isReplica && moveHold === undefined) return undefined
+    const held = isReplica ? viewHoldName(this.name) : this.name
+    const hold = this.#wal.consumers().find(({ name, checkpointIndex }) => name === held && checkpointIndex > 0)
+    return hold?.checkpointIndex
+  }
+
+  async move(position: string): Promise<void> {
+    await this.#view.moveHold?.(position)
+  }
+
+  recordProgress(): void {
+    if (this.#view.moveHold !== undefined) internalsOf(this.#wal)!.consumers.recordProgress(this.name)
+  }
+
+  // Without a checkpoint of its own, the view has nothing to load, and no status to report.
+  retryLoad(): void {}
+  watch(): void {}
+  unwatch(): void {}
+  setRunning(): void {}
+  async setFailure(): Promise<void> {}
+}

@@ -1,0 +1,61 @@
+import { logProblems } from '../api/health.js'
+import { summarizeError, withOldestRetry } from '../checkpoints/status.js'
+import type { ReportedConsumer } from '../codec/metadata/health-block.js'
+import { internalsOf } from '../common/internals.js'
+import { isClosing, isWorking } from '../common/status.js'
+import type { ConsumerInfo } from '../common/types/consumers.js'
+import type { WalBase } from '../common/types/log.js'
+import type { Problem } from '../common/types/reports.js'
+import { MaxBytesError } from '../engine/writing/errors.js'
+import type { DescribeHealth } from '../segments/writing/health-writer.js'
+import { systemClock } from '../util/clock.js'
+import { printable } from '../util/printable.js'
+
+const MESSAGE_MAX_LENGTH = 700
+
+/** Returns the function that gives a `HealthWriter` its reports. */
+export function describeHealth(wal: WalBase<unknown>): DescribeHealth {
+  let sinceByProblem = new Map<string, number | undefined>()
+  let awaitedIndex: number | undefined
+
+  /** A disk that hangs can leave the event loop free, and still accept a report into the page cache. */
+  function isWriteStuck(): boolean {
+    const before = awaitedIndex
+    awaitedIndex = wal.status === 'open' && wal.lastIndex > wal.committedIndex ? wal.committedIndex + 1 : undefined
+    return awaitedIndex !== undefined && awaitedIndex === before
+  }
+
+  /** A problem that does not know when it began is as old as its first report. */
+  function withSince(problem: Problem): Problem {
+    const since = Math.min(problem.since ?? systemClock.now(), sinceByProblem.get(keyOf(problem)) ?? Infinity)
+    return { ...problem, since, message: printable(problem.message, MESSAGE_MAX_LENGTH) }
+  }
+
+  return () => {
+    if (isClosing(wal) || isWriteStuck()) return undefined
+    const infos = isWorking(wal) ? wal.consumers() : []
+    const problems = logProblems(wal, infos).map(withSince)
+    sinceByProblem = new Map(problems.map(problem => [keyOf(problem), problem.since]))
+    const isIdle = wal.status === 'open' && awaitedIndex === undefined && problems.length === 0 && !infos.some(hasWork)
+    const consumers = infos
+      .map(withOldestRetry)
+      .map(reported)
+      .sort((a, b) => Number('error' in b) - Number('error' in a))
+    const isAtLimit = internalsOf(wal)?.log.writer?.pauseError?.cause instanceof MaxBytesError
+    const fullFrom = isAtLimit ? wal.firstIndex : undefined
+    return { health: { status: wal.status, fullFrom, problems, consumers }, isIdle }
+  }
+}
+
+function keyOf({ kind, name }: Problem): string {
+  return `${kind} ${name}`
+}
+
+function hasWork({ state, lagEntries }: ConsumerInfo): boolean {
+  return state === 'retrying' || (state === 'running' && lagEntries > 0)
+}
+
+/** Keeps only the message of an error, as a checkpoint does. Its properties can hold a request with its credentials. */
+function reported({ error, retries, ...consumer }: ConsumerInfo): ReportedConsumer {
+  return error === undefined ? consumer : { ...consumer, error: summarizeError(error).message }
+}

@@ -1,0 +1,113 @@
+import { allocateMemory, type EntryPositions, type ScanState, type Window, windowOf } from '../../codec/bytes/memory.js'
+import { sizes } from '../../common/tuning.js'
+import { markUntransferable } from '../../engine/reading/own-data.js'
+import type { Segment } from '../../segments/model/segment.js'
+import { bisect } from '../../util/arrays.js'
+import type { PendingCommit } from '../writing/pending-commit.js'
+
+/** Evicting a block leaves an empty slot at the start of the array, because removing it would move all the others. */
+const MAX_EMPTY_SLOTS = 1024
+
+/** Verified entries in memory, from a segment file or the tail cache. */
+export interface EntryBlock {
+  window: Window
+  found: EntryPositions
+  /** Index of the entry in the first slot. */
+  firstIndex: number
+  /** Where the entries end in the window, if it also has the start of a batch that the next block will have. */
+  endPosition?: number | undefined
+  /** True for tail cache blocks, which all live cursors share. */
+  isShared?: boolean
+  /** In a follower's tail cache, where the scan that verified the block has stopped. */
+  end?: ScanPosition
+}
+
+/** A scan that can be continued. Copy it first, because cursors share it. */
+export interface ScanPosition {
+  readonly segment: Segment
+  readonly scan: Readonly<ScanState>
+}
+
+export function lastIndexOf(block: EntryBlock): number {
+  return block.firstIndex + block.found.count - 1
+}
+
+/** Keeps the latest commits in memory for live cursors. A cursor that lags beyond the cache reads from disk. */
+export class TailCache {
+  /** Incremented by `clear()`. A read from an earlier generation may hold truncated or erased entries. */
+  generation = 0
+  readonly #maxBytes: number
+  #blocks: (EntryBlock | undefined)[] = []
+  /** The position of the oldest block. The slots before it are empty. */
+  #head = 0
+  #bytes = 0
+
+  constructor(maxBytes: number) {
+    this.#maxBytes = maxBytes
+  }
+
+  /** Copies a commit out of the writer's reusable buffer, for `add()`. `start` is its file offset. */
+  copyCommit({ memory, offsets, firstIndex }: PendingCommit, start: number, length: number): EntryBlock {
+    const copy = allocateMemory(length)
+    copy.bytes.set(memory.bytes.subarray(0, length))
+
+    const found = offsets.compact()
+    // The writer has just computed these checksums, so they need no verification.
+    found.checkedIn = copy.bytes
+    markUntransferable(copy.bytes)
+    return { window: windowOf(copy, start, length), found, firstIndex, isShared: true }
+  }
+
+  /** Blocks with entries from `awaited` onward are not evicted, because a cursor is about to read them. */
+  add(block: EntryBlock, awaited = Infinity): void {
+    // Commits are not cached while there is no tail. find() needs consecutive blocks, so a gap starts the cache anew.
+    const previous = this.#blocks.at(-1)
+    const leavesGap = previous !== undefined && lastIndexOf(previous) + 1 !== block.firstIndex
+    if (leavesGap) this.clear()
+
+    this.#blocks.push(block)
+    this.#bytes += block.window.length
+    while (this.#isFull() && lastIndexOf(this.#blocks[this.#head]!) < awaited) this.#dropFirst()
+
+    if (this.#head > MAX_EMPTY_SLOTS) {
+      this.#blocks = this.#blocks.slice(this.#head)
+      this.#head = 0
+    }
+  }
+
+  /** Evicts blocks that end before `index`. */
+  dropBelow(index: number): void {
+    while (this.#head < this.#blocks.length && lastIndexOf(this.#blocks[this.#head]!) < index) this.#dropFirst()
+  }
+
+  #dropFirst(): void {
+    this.#bytes -= this.#blocks[this.#head]!.window.length
+    this.#blocks[this.#head] = undefined
+    this.#head++
+  }
+
+  /** The newest block is retained regardless of its size. */
+  #isFull(): boolean {
+    const count = this.#blocks.length - this.#head
+    return count > 1 && (this.#bytes > this.#maxBytes || count > sizes.maxTailCacheBlocks)
+  }
+
+  /** Returns the block that contains the entry. */
+  find(index: number): EntryBlock | undefined {
+    const blocks = this.#blocks
+    const head = this.#head
+    if (head >= blocks.length) return undefined
+
+    const isCached = index >= blocks[head]!.firstIndex && index <= lastIndexOf(blocks.at(-1)!)
+    if (!isCached) return undefined
+
+    return blocks[bisect(head, blocks.length, at => blocks[at]!.firstIndex > index) - 1]
+  }
+
+  clear(): void {
+    this.generation++
+    this.#blocks = []
+    this.#head = 0
+    this.#bytes = 0
+  }
+}

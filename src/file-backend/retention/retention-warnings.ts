@@ -1,0 +1,59 @@
+import type { RetentionHold } from '../../common/backend/holds.js'
+import type { ResolvedRetention } from '../../common/options.js'
+import { type Holds, neededFrom } from '../../engine/holds.js'
+import type { RetentionReports } from '../../engine/retention-reports.js'
+import type { Segment } from '../../segments/model/segment.js'
+import { bisect } from '../../util/arrays.js'
+
+export interface WarningsHost {
+  holds: Holds
+  segments: () => readonly Segment[]
+  sizeOf: (segment: Segment) => number
+  reports: RetentionReports
+}
+
+/** Measures the segments that each hold keeps from retention, and reports those that grow. */
+export class RetentionWarnings {
+  /** Whether every hold that needed a sealed segment was running or listed, as of the last call of warn(). */
+  areLaggingExpected = false
+  readonly #host: WarningsHost
+  readonly #reportedBytes = new WeakMap<RetentionHold, number>()
+
+  constructor(host: WarningsHost) {
+    this.#host = host
+  }
+
+  /** Total size of those `segments` that have entries at or after `from`. They must be in the order of the log. */
+  bytesFrom(segments: readonly Segment[], from: number): number {
+    const first = bisect(0, segments.length, at => segments[at]!.lastIndex >= from)
+    return segments.slice(first).reduce((sum, segment) => sum + this.#host.sizeOf(segment), 0)
+  }
+
+  /** Reports each hold that has grown or stalled, if it keeps expired segments or half of the space that the log can use. */
+  warn({ limits, whenFull }: ResolvedRetention, expired: readonly Segment[], freeBytes: number): void {
+    const { holds, reports } = this.#host
+    const segments = this.#host.segments()
+    const maxBytes = Math.min(limits.maxBytes, this.bytesFrom(segments, 0) + freeBytes)
+    const onlyPauses = whenFull === 'pause' && maxBytes === limits.maxBytes
+    const readers = this.#readers()
+    const lagging = holds.needing('limit', segments.at(-1)!.firstIndex - 1)
+    this.areLaggingExpected = lagging.every(hold => hold.kind === 'write-stream' || reports.isExpected(hold))
+    reports.observeHolds(holds.neededFrom('limit'), lagging.length > 0)
+    for (const hold of readers) {
+      const reportedBytes = this.#reportedBytes.get(hold) ?? 0
+      const neededBytes = this.bytesFrom(segments.slice(0, -1), neededFrom(hold))
+      const isLarge = neededBytes >= maxBytes / 2
+      const heldBytes = isLarge ? neededBytes : this.bytesFrom(expired, hold.heldFrom() ?? Infinity)
+      this.#reportedBytes.set(hold, heldBytes)
+      if (heldBytes > reportedBytes) reports.held(hold, heldBytes, maxBytes, onlyPauses)
+      else if (heldBytes > 0) reports.stillHeld(hold, heldBytes, maxBytes, onlyPauses)
+    }
+  }
+
+  /** A hold that loads its checkpoint on first use replaces itself, so each is asked before the list is made. */
+  #readers(): RetentionHold[] {
+    const { holds } = this.#host
+    holds.heldFrom('limit')
+    return holds.list('limit').filter(({ kind }) => kind !== 'write-stream')
+  }
+}

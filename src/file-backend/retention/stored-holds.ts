@@ -1,0 +1,135 @@
+/* Reads the holds in the directory of a log, for its writer and for the tools that work without one. */
+import { listFiles, listFilesSync } from '../../checkpoints/checkpoint-directory.js'
+import { readCheckpoint } from '../../checkpoints/checkpoint-file.js'
+import { markedHolds, unstartedHold, unstartedNames } from '../../checkpoints/marks.js'
+import { isConsumerName } from '../../checkpoints/name.js'
+import { createFormat } from '../../codec/create-format.js'
+import type { Manifest } from '../../codec/metadata/manifest.js'
+import type { FileSystem } from '../../common/backend/file-system.js'
+import type { RetentionHold } from '../../common/backend/holds.js'
+import type { SnapshotMetadata } from '../../common/backend/snapshot-medium.js'
+import { type Deleter, holdKind, stops, viewHoldName } from '../../common/hold-kind.js'
+import { firstUnprocessed } from '../../common/position.js'
+import { type HoldReport, reportHolds } from '../../engine/hold-advice.js'
+import { fixedHold, Holds, type StoredHolds } from '../../engine/holds.js'
+import { withIoErrors } from '../../file-system/io-error.js'
+import { buildChain } from '../../segments/catalog/chain.js'
+import { readCatalog, readManifest, readSegmentFiles } from '../../segments/catalog/load.js'
+import { mergeEpochs } from '../../segments/model/epoch.js'
+import { CONSUMERS_NAME, SNAPSHOTS_NAME } from '../../segments/model/name.js'
+import { checkSnapshot } from '../../segments/snapshots/snapshot-file.js'
+import type { LogExtent } from '../../segments/snapshots/snapshot-fit.js'
+import { listSnapshots, listViews } from '../../segments/snapshots/snapshot-folder.js'
+import { StoreHolds } from '../../segments/snapshots/store-holds.js'
+import { type Clock, systemClock } from '../../util/clock.js'
+import { withClosing } from '../../util/promises.js'
+
+interface DirectoryHoldsConfig {
+  fs: FileSystem
+  clock: Clock
+  directory: string
+  log: LogExtent
+  /** A writer owns the checkpoints. Its consumers register those as holds, so it reads only the others. */
+  isWriter: boolean
+}
+
+export class DirectoryHolds implements StoredHolds {
+  readonly #config: DirectoryHoldsConfig
+  readonly #consumers: string
+  readonly #stores: StoreHolds
+  #readers: RetentionHold[] = []
+
+  constructor(config: DirectoryHoldsConfig) {
+    const { fs, directory } = config
+    this.#config = config
+    this.#consumers = `${directory}/${CONSUMERS_NAME}`
+    this.#stores = new StoreHolds({
+      list: store => listSnapshots(fs, directory, store),
+      readIfIntact: path => readIfIntact(fs, path),
+    })
+  }
+
+  list(): RetentionHold[] {
+    return [...this.#readers, ...this.#stores.holds]
+  }
+
+  async refresh(deleter: Deleter): Promise<void> {
+    const { fs, directory, log } = this.#config
+    const files = await listFiles(fs, this.#consumers)
+    this.#readers = this.#readersAmong(files)
+    if (!stops('snapshot-store', deleter)) return
+    await withIoErrors('reading the snapshots in', directory, async () =>
+      this.#stores.refresh(storesAmong(await listViews(fs, directory), files), log),
+    )
+  }
+
+  /** Most logs have no snapshot store, so their truncateBefore() need not wait for anything before it is queued. */
+  refreshSync(): boolean {
+    const { fs, directory } = this.#config
+    try {
+      const files = listFilesSync(fs, this.#consumers)
+      this.#readers = this.#readersAmong(files)
+      const folders = listFilesSync(fs, `${directory}/${SNAPSHOTS_NAME}`)
+      return storesAmong(folders, files).length === 0 && this.#stores.holds.length === 0
+    } catch {
+      return false // refresh() reports the error.
+    }
+  }
+
+  #readersAmong(files: readonly string[]): RetentionHold[] {
+    const { clock, log, isWriter } = this.#config
+    const marked = markedHolds(files, clock.now(), log)
+    if (isWriter) return marked
+    const checkpoints = files.filter(isConsumerName).flatMap(name => this.#readCheckpoint(name))
+    return [...checkpoints, ...unstartedNames(files).map(name => unstartedHold(name, log.firstIndex)), ...marked]
+  }
+
+  /** An unreadable checkpoint holds the entire log. */
+  #readCheckpoint(name: string): RetentionHold[] {
+    const { fs, log } = this.#config
+    const found = readCheckpoint(fs, `${this.#consumers}/${name}`)
+    if (found.kind === 'missing' || (found.kind === 'ok' && found.logId !== log.logId)) return []
+    const from = found.kind === 'ok' ? firstUnprocessed(found.position, log.epochs) : log.firstIndex
+    return [fixedHold(name, holdKind(name), from)]
+  }
+}
+
+/** The other folders belong to the views of scanLog(). */
+function storesAmong(folders: readonly string[], checkpoints: readonly string[]): string[] {
+  return folders.filter(name => !checkpoints.includes(viewHoldName(name)))
+}
+
+/** A file that cannot be read counts as damaged, which keeps more entries. */
+async function readIfIntact(fs: FileSystem, path: string): Promise<SnapshotMetadata | undefined> {
+  try {
+    const file = await fs.open(path, 'read')
+    const result = await withClosing(file, async () => checkSnapshot(file, await file.size(), () => undefined))
+    return 'metadata' in result ? result.metadata : undefined
+  } catch {
+    return undefined
+  }
+}
+
+/** Reads the segments and the holds of a log without opening it. */
+export async function readStoredLog(fs: FileSystem, directory: string, manifest: Manifest, deleter: Deleter = 'trim') {
+  const format = createFormat(manifest.format, manifest.logId)
+  const chain = buildChain(await readSegmentFiles(fs, directory, format, await readCatalog(fs, directory)), manifest)
+  // A consumer also needs the entries that replaced those it had read. The manifest has only the recent epochs, but each
+  // truncation and recovery also starts a segment.
+  const epochs = mergeEpochs(
+    chain.linked.map(({ header }) => header.epoch),
+    manifest.epochs,
+  )
+  const lastIndex = manifest.closed ? manifest.recoveryPoint.index : Infinity
+  const log = { ...manifest, epochs, firstIndex: chain.firstIndex, lastIndex }
+  const stored = new DirectoryHolds({ fs, clock: systemClock, directory, log, isWriter: false })
+  const holds = new Holds({ log, stored })
+  await holds.refresh(deleter)
+  return { chain, holds }
+}
+
+/** Who holds the entries of the log in `directory`, whether or not it has a writer. Takes no lock. */
+export async function readHolds(fs: FileSystem, directory: string, deleter: Deleter = 'trim'): Promise<HoldReport[]> {
+  const { holds } = await readStoredLog(fs, directory, await readManifest(fs, directory), deleter)
+  return reportHolds(holds.list(deleter))
+}

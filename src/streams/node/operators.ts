@@ -1,0 +1,78 @@
+/*
+ * Mends the operators of readable-stream. They are built on async generators, which finish their pending read before they
+ * notice an abort or a destroy(). On a quiet stream, that read never ends.
+ */
+import type { Duplex, Readable } from 'node:stream'
+import { abortable, onAbort } from '../../util/abort.js'
+import { abortError } from './pipeline-failure.js'
+
+export type Operator = (this: Readable, ...args: unknown[]) => Readable
+type Stage = (input: AsyncIterable<unknown>, options: { signal: AbortSignal }) => unknown
+
+/** What compose() needs of readable-stream. */
+export interface Composing {
+  readonly Duplex: { from(stage: (input: AsyncIterable<unknown>) => unknown): Duplex }
+  readonly Readable: Pick<typeof Readable, 'from'>
+  compose(source: Readable, stage: unknown): Duplex
+}
+
+/** An operator checks its signal only between two values, so a pending read must fail in `source`. */
+export function failOnAbort(source: Readable, signal: AbortSignal): void {
+  if (source.destroyed) return
+  // The derived stream reports the error when it is read. Until then, `source` has no listener.
+  const fail = (reason: unknown) => source.once('error', () => undefined).destroy(abortError(reason))
+  if (signal.aborted) fail(signal.reason)
+  else source.once('close', onAbort(signal, fail))
+}
+
+/**
+ * Replaces compose(), so that its result is destroyed like that of map(): with the caller's error or with none. That of
+ * readable-stream never finishes its destroy() behind a generator. Node's own turns a plain destroy() into an AbortError,
+ * and hangs too in Node.js 20.
+ */
+export function composeWith(streams: Composing): Operator {
+  return function (stage, options) {
+    const duplex = typeof stage === 'function' ? interruptible(stage as Stage, streams) : stage
+    const stages = streams.compose(this, duplex)
+    const destroyStages = stages._destroy
+    const destroyAtOnce: Duplex['_destroy'] = (error, callback) => {
+      destroyStages.call(stages, error, () => undefined)
+      callback(error)
+    }
+    stages._destroy = destroyAtOnce
+
+    const output = callBefore(streams.Readable.from(stages), '_destroy', () => stages.destroy())
+    stages.on('error', error => output.destroy(error))
+    // The source may have ended while the stage still works.
+    const { signal } = Object(options)
+    if (signal) failOnAbort(stages, signal)
+    return output
+  }
+}
+
+/** Returns a stream whose destroy() aborts the signal of `stage` and fails its read, so that its `finally` blocks run. */
+function interruptible(stage: Stage, streams: Composing): Duplex {
+  const destroyed = new AbortController()
+  const { signal } = destroyed
+  const duplex = streams.Duplex.from(input => stage(untilAborted(input[Symbol.asyncIterator](), signal), { signal }))
+  return callBefore(duplex, '_destroy', () => destroyed.abort())
+}
+
+async function* untilAborted(input: AsyncIterator<unknown>, signal: AbortSignal): AsyncGenerator<unknown> {
+  // While this waiter stays, those of the reads need not add and remove an event listener each.
+  onAbort(signal, () => undefined)
+  for (;;) {
+    const { value, done } = await abortable(input.next(), signal, abortError)
+    if (done) return
+    yield value
+  }
+}
+
+export function callBefore<T extends object>(target: T, method: keyof T, before: () => void): T {
+  const original = target[method] as (...args: unknown[]) => unknown
+  const wrapped = (...args: unknown[]) => {
+    before()
+    return original.apply(target, args)
+  }
+  return Object.defineProperty(target, method, { value: wrapped, writable: true, configurable: true })
+}

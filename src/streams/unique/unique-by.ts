@@ -1,0 +1,307 @@
+import { conversionCount } from '../../codec/encodings/conversion.js'
+import { acquireScratch, decodeAsStored, encodeToScratch, releaseScratch } from '../../codec/encodings/encoding.js'
+import { attempt, differences } from '../../codec/encodings/json-tree.js'
+import { copyOfPayload } from '../../codec/encodings/upcast-trial.js'
+import { VerbatimLine } from '../../codec/encodings/verbatim.js'
+import type { RotationValue } from '../../common/backend/admission.js'
+import type { LogBackend, StoredEntries } from '../../common/backend/log.js'
+import { isDeletion } from '../../common/deletions.js'
+import { asCopy } from '../../common/depth.js'
+import { isErased } from '../../common/erased.js'
+import type { WalError } from '../../common/errors.js'
+import { NEWEST_RECORD } from '../../common/keys.js'
+import { lacksDescriptor } from '../../common/shortage.js'
+import type { Entry, EntryInput, EntryOptions } from '../../common/types/entries.js'
+import type { StreamInputOptions } from '../../common/types/write-streams.js'
+import { sleep } from '../../util/timers.js'
+import { isSameInput, isSameRecord } from '../atomic/atomic-appender.js'
+import { checkUniqueBy } from '../input/input.js'
+import { recordError } from '../input/record-error.js'
+import { alwaysFittingBytes, assertBatchFits } from '../input/unstorable.js'
+import { sourceValue } from '../producer/producer.js'
+import { FetchedEntries } from '../writing/fetched-entries.js'
+import type { RotateBy } from '../writing/rotate-by.js'
+import { isReplaceable, NewestBy, type Order } from './newest-by.js'
+import { type IdFunction, idOf, type RecordId, spellingOf, withSpelling } from './record-ids.js'
+import { RecordTimes } from './record-times.js'
+import { withStoredValues } from './stored-values.js'
+import {
+  deletedId,
+  entriesWithoutIds,
+  HAS_OTHER_ENTRIES,
+  mayLackIds,
+  otherData,
+  ownKey,
+  SAME_REVISION,
+  twoSpellings,
+} from './unique-errors.js'
+
+const DESCRIPTOR_RETRY_MS = 100
+
+type WriterLog = LogBackend<unknown, never>
+
+/** The index of a new entry, or why there is none. After 'unloaded', await load() and repeat the call. */
+export type Outcome = number | 'repeat' | 'unloaded' | WalError
+
+/** What the encoding and the application's functions have returned for a valid record. */
+interface Candidate extends RecordId {
+  readonly payload: Uint8Array
+  /** The options as they were written. */
+  readonly writtenEntry: EntryOptions | undefined
+  /** The options to store, which also have the spelling of the id. */
+  readonly entry: EntryOptions | undefined
+  /** The data as it was written, if a schema has converted it. */
+  readonly converted: { readonly from: unknown } | undefined
+  readonly time: number | undefined
+  readonly rotationValue: RotationValue | undefined
+}
+
+/**
+ * The option `uniqueBy` of a write stream. A record's id is the key of its entry, so nothing else is stored, and the
+ * first copy and its id are committed together. A lookup also sees the queued entries of all streams, and the append
+ * follows it in the same call stack, with none of the application's code in between.
+ */
+export class UniqueBy {
+  repeats = 0
+  /** The stream may finish only once the first copies of its repeats are durable, whichever stream has accepted them. */
+  lastMatched = 0
+  readonly #log: WriterLog
+  readonly #uniqueBy: IdFunction
+  readonly #newestBy: NewestBy | undefined
+  readonly #times: RecordTimes | undefined
+  readonly #rotateBy: RotateBy | undefined
+  /** A file log compares in place. JetStream has to fetch its entries. */
+  readonly #stored: StoredEntries | undefined
+  readonly #fetched: FetchedEntries | undefined
+  readonly #fittingBytes: number
+  readonly #maxEntryBytes: number
+  /** The record that waits for load(). The application's functions must not get it again. */
+  #waiting: Candidate | undefined
+  #lacksDescriptor = false
+  #hasCheckedLog = false
+
+  constructor(call: string, log: WriterLog, options: StreamInputOptions, rotateBy: RotateBy | undefined) {
+    checkUniqueBy(call, log, options)
+    this.#log = log
+    this.#uniqueBy = options.uniqueBy!
+    this.#newestBy = options.newestBy && new NewestBy(options.newestBy, log)
+    this.#times = options.timeOf && new RecordTimes(options.timeOf, log, index => this.#entryAt(index)?.timestamp)
+    this.#rotateBy = rotateBy
+    this.#stored = log.storedEntries?.()
+    this.#fetched = this.#stored === undefined ? new FetchedEntries(log) : undefined
+    this.#fittingBytes = alwaysFittingBytes(log.writer.builder.sizeLimits)
+    this.#maxEntryBytes = log.writer.builder.sizeLimits.maxEntryBytes
+  }
+
+  /** Returns an error if the record is at fault, and throws if the program or the log is. */
+  append(chunk: unknown, entry: EntryInput<unknown> | undefined): Outcome {
+    acquireScratch()
+    try {
+      const candidate = this.#waiting ?? this.#prepare(chunk, entry)
+      if (!('payload' in candidate)) return candidate
+
+      const outcome = this.#storeOrWait(candidate)
+      this.#waiting = outcome === 'unloaded' ? withOwnPayload(candidate) : undefined
+      return outcome
+    } finally {
+      releaseScratch()
+    }
+  }
+
+  /**
+   * For a source that cannot wait. Takes the record that append() has left waiting, or else this one, and returns a
+   * function that tries to store it. The record is encoded now, because its source may reuse it.
+   */
+  defer(chunk: unknown, entry: EntryInput<unknown> | undefined): () => Outcome {
+    acquireScratch()
+    try {
+      const prepared = this.#waiting ?? this.#prepare(chunk, entry)
+      this.#waiting = undefined
+      if (!('payload' in prepared)) return () => prepared
+      const candidate = withOwnPayload(prepared)
+      return () => this.#storeOrWait(candidate)
+    } finally {
+      releaseScratch()
+    }
+  }
+
+  /** Returns undefined if no record is waiting for an entry or a file descriptor. */
+  load(): Promise<void> | undefined {
+    if (!this.#lacksDescriptor) return this.#fetched?.load()
+    this.#lacksDescriptor = false
+    return sleep(DESCRIPTOR_RETRY_MS)
+  }
+
+  // ---- The application's code
+
+  #prepare(chunk: unknown, writtenEntry: EntryInput<unknown> | undefined): Candidate | WalError {
+    this.#fetched?.release()
+    const data = writtenEntry === undefined ? chunk : writtenEntry.data
+    const conversions = conversionCount()
+    let payload: Uint8Array
+    try {
+      payload = encodeToScratch(this.#log.encoding, data as never, this.#maxEntryBytes)
+    } catch (error) {
+      return recordError(error)
+    }
+    const isConverted = data instanceof VerbatimLine ? payload !== data.bytes : conversionCount() > conversions
+    const converted = isConverted ? { from: data } : undefined
+
+    const written = sourceValue(chunk)
+    const isEntry = writtenEntry !== undefined
+    const record = converted ? withStoredValues(this.#log.encoding, chunk, payload, isEntry) : written
+    const id = idOf(this.#uniqueBy, record, written)
+    if (isEntry && hasOwnKey(writtenEntry, id)) throw ownKey()
+    const { key, writtenKey } = id
+    const entry = withSpelling(id, writtenEntry)
+    if (payload.length > this.#fittingBytes || entry?.headers !== undefined) {
+      try {
+        assertBatchFits(
+          [{ ...entry, key, data: payload }],
+          this.#times && NEWEST_RECORD,
+          this.#log.writer.builder.sizeLimits,
+        )
+      } catch (error) {
+        return recordError(error)
+      }
+    }
+
+    const time = this.#times?.timeOf(written)
+    const rotationValue = this.#rotateBy?.valueFor(chunk)
+    return { key, writtenKey, payload, writtenEntry, entry, converted, time, rotationValue }
+  }
+
+  // ---- The log
+
+  /** A lookup changes nothing, so it can be repeated. The error of a log that has failed is final. */
+  #storeOrWait(candidate: Candidate): Outcome {
+    // A log that has failed or closed cannot vouch for a repeat either.
+    this.#log.writer.assertOpen()
+    try {
+      return this.#store(candidate)
+    } catch (error) {
+      if (!lacksDescriptor(error)) throw error
+      this.#lacksDescriptor = true
+      return 'unloaded'
+    }
+  }
+
+  #store(candidate: Candidate): Outcome {
+    const { key, writtenKey, payload, entry } = candidate
+    const { writer } = this.#log
+
+    // An export usually repeats its rows in their earlier order, which spares the lookup.
+    const matcher = spellingOf(entry) === undefined ? this.#stored : undefined
+    const next = matcher?.matchNext(key, payload)
+    if (next !== undefined) return this.#repeat(next)
+
+    const latest = writer.conditions.latest(key)
+    if (latest.index === 0 && writtenKey !== key && writer.conditions.latest(writtenKey).index > 0)
+      return this.#store({ ...candidate, key: writtenKey, entry: candidate.writtenEntry })
+    if (latest.index === 0) return this.#appendNew(candidate)
+    // A correction never matches in place, and reading it would lose the place among the export's first versions.
+    if (latest.version === 1 && matcher?.match(latest.index, key, payload)) return this.#repeat(latest.index)
+    return this.#compare(candidate, latest.index)
+  }
+
+  #repeat(index: number): 'repeat' {
+    this.repeats++
+    if (index > this.lastMatched) this.lastMatched = index
+    return 'repeat'
+  }
+
+  #appendNew({ key, payload, entry, time, rotationValue }: Candidate): Outcome {
+    const { conditions, admission } = this.#log.writer
+    if (!this.#hasCheckedLog && this.#hasEntriesWithoutIds()) throw entriesWithoutIds()
+    this.#hasCheckedLog = true
+
+    const times = this.#times
+    if (times === undefined) {
+      // An entry without a time would hide from the streams that have one when it is deleted.
+      if (conditions.firstIndex > 1 || conditions.newestRecord !== undefined)
+        throw mayLackIds(this.#newestBy !== undefined)
+      return admission.acceptFirst(key, payload, entry, undefined, rotationValue)
+    }
+    return times.refusal(key, time!) ?? admission.acceptFirst(key, payload, entry, times.raisedBy(time!), rotationValue)
+  }
+
+  /** A log that has stored a time has used ids, even if retention has left only other entries. */
+  #hasEntriesWithoutIds(): boolean {
+    const { committedIndex, keyIndex, writer } = this.#log
+    const { firstIndex, newestRecord } = writer.conditions
+    return committedIndex >= firstIndex && newestRecord === undefined && keyIndex.hasNoKeys === true
+  }
+
+  /** Compares by value, with each entry of the key. It has several after a correction, or if the application has appended to it. */
+  #compare(candidate: Candidate, latestIndex: number): Outcome {
+    const { key, entry } = candidate
+    const latest = this.#entryAt(latestIndex)
+    if (latest === undefined) return 'unloaded'
+    // It is in a scratch buffer, which the encoding overwrites.
+    const sent = copyOfPayload(candidate.payload)
+    const offer = { ...candidate, payload: sent }
+    const newestBy = this.#newestBy
+
+    const isOneRecord = isLive(latest) && isReplaceable(latest)
+    if (isOneRecord && spellingOf(latest) !== spellingOf(entry)) return twoSpellings(key, latestIndex)
+    const isLatestEnough = latest.version === 1 || (isOneRecord && newestBy !== undefined)
+    for (const index of isLatestEnough ? [latestIndex] : this.#indexesOf(key, latestIndex)) {
+      const stored = index === latestIndex ? latest : this.#entryAt(index)
+      if (stored === undefined) return 'unloaded'
+      const order = isLive(stored) ? this.#orderOf(offer, stored) : undefined
+      if (order === 'newer' && isOneRecord) return newestBy!.correct(offer, latest)
+      if (order !== 'same' && order !== 'older') continue
+      return spellingOf(stored) === spellingOf(entry) ? this.#repeat(index) : twoSpellings(key, index)
+    }
+    if (!isLive(latest)) return deletedId(key, latestIndex)
+    const advice = newestBy && (isOneRecord ? SAME_REVISION : HAS_OTHER_ENTRIES)
+    return otherData(key, latestIndex, this.#differingFields(latest, sent), advice)
+  }
+
+  /** Reruns the schema last, which is slow. A newer record still needs that, because the schema may have generated its revision. */
+  #orderOf(offer: Candidate & { payload: Buffer }, stored: Entry<Buffer>): Order | 'same' | undefined {
+    const { encoding } = this.#log
+    if (isSameRecord(encoding, stored, offer.payload)) return 'same'
+    const order = isReplaceable(stored) ? this.#newestBy?.compare(offer, stored) : undefined
+    if (order === 'older' || offer.converted === undefined) return order
+    return isSameInput(encoding, stored, offer.payload, this.#unconverted(offer.converted.from)) ? 'same' : order
+  }
+
+  /** The key's latest entry, and its committed ones. */
+  #indexesOf(key: string, latestIndex: number): number[] {
+    const { keyIndex, writer, committedIndex } = this.#log
+    const range = { firstIndex: writer.conditions.firstIndex, lastIndex: Math.min(latestIndex - 1, committedIndex) }
+    const indexes = [latestIndex]
+    keyIndex.visit(key, range, index => indexes.push(index) > 0)
+    return indexes
+  }
+
+  #differingFields(stored: Entry<Buffer>, sent: Buffer): string[] {
+    const decode = (data: Buffer) => attempt(() => decodeAsStored(this.#log.encoding, Buffer.from(data), stored))
+    const paths = differences(decode(stored.data), decode(sent))
+    return paths.filter(path => path.length > 0).map(path => `data.${path.join('.')}`)
+  }
+
+  #unconverted(data: unknown): Buffer {
+    if (data instanceof VerbatimLine) return data.bytes
+    return Buffer.from(asCopy(() => this.#log.encoding.encode(data as never)))
+  }
+
+  #entryAt(index: number): Entry<Buffer> | undefined {
+    return this.#stored?.get(index) ?? this.#fetched?.get(index)
+  }
+}
+
+/** The next record overwrites the scratch buffer. */
+function withOwnPayload(candidate: Candidate): Candidate {
+  return { ...candidate, payload: copyOfPayload(candidate.payload) }
+}
+
+/** An entry from another log has the stored spelling, and one from the application can have the written one. */
+function hasOwnKey({ key, expectedVersion, deletes }: EntryInput<unknown>, id: RecordId): boolean {
+  return (key !== undefined && key !== id.key && key !== id.writtenKey) || (expectedVersion ?? deletes) !== undefined
+}
+
+function isLive(stored: Entry<Buffer>): boolean {
+  return !isErased(stored) && !isDeletion(stored)
+}

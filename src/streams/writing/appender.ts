@@ -1,0 +1,435 @@
+import type { Writable } from 'node:stream'
+import { encodeData, lineInputOf } from '../../codec/encodings/encoding.js'
+import { jsonChecker } from '../../codec/encodings/plain-json.js'
+import { repeatsName } from '../../codec/encodings/repeated-name.js'
+import type { Log } from '../../common/backend/log.js'
+import { BatchSize } from '../../common/batch-limits.js'
+import { isError, WalError } from '../../common/errors.js'
+import type { Encoding, EntryInput } from '../../common/types/entries.js'
+import type { BatchChunk, LinesOptions, StreamInputOptions, StreamReport } from '../../common/types/write-streams.js'
+import { show } from '../../common/validate.js'
+import { systemClock } from '../../util/clock.js'
+import { keepAliveUntil } from '../../util/keep-alive.js'
+import { settled } from '../../util/promises.js'
+import { nextTurn } from '../../util/timers.js'
+import type { FirstLine } from '../input/first-line.js'
+import { checkInputOptions, lineConversion, toBatch } from '../input/input.js'
+import { LineSplitter, type Lines } from '../input/line-splitter.js'
+import { type Piece, pieces } from '../input/pieces.js'
+import { RECORD_ERRORS, recordError } from '../input/record-error.js'
+import { assertBatchFits } from '../input/unstorable.js'
+import { VerbatimSplitter } from '../input/verbatim-splitter.js'
+import { type Callback, destroyedError, settle } from '../node/lifecycle.js'
+import { type ProducerLog, StreamProducers } from '../producer/producer.js'
+import { expectLine } from './expected-appends.js'
+import { type PacedLog, type Pacing, WithBackpressure, WithoutBackpressure } from './pacing.js'
+import { RotateBy } from './rotate-by.js'
+
+/** The function that created a stream, as messages name it. */
+export type StreamCall = 'writable()' | 'transform()' | 'appendTo()'
+
+/** A written chunk, or with `input: 'lines'`, the value and number of a line. */
+export type Item = { chunk: unknown; line?: number; invalidBefore?: number }
+
+/** What the loop of an Appender needs of a log. */
+export type AppenderLog<In, Result> = ProducerLog<In, Result> & PacedLog & Pick<Log<unknown, In>, 'confirmRejection'>
+
+/** The progress of a stream's accepted entries. */
+export interface Commits {
+  readonly totals: Omit<StreamReport, 'skippedChunks'>
+  /** Resolves when no entry is pending. Never rejects. */
+  readonly settled: Promise<unknown>
+}
+
+/** What the loop of an Appender needs of a UniqueBy. */
+interface Repeats {
+  readonly repeats: number
+  load(): Promise<void> | undefined
+}
+
+/**
+ * The write side of writable(), transform() and appendTo(). A write takes these steps:
+ *
+ * 1. With `input: 'lines'`, split it into lines, piece by piece. Each line then counts as a chunk.
+ * 2. Pass the chunks to append(), in order. If the log has no room, or a producer is not loaded, ask the Pacing what to await.
+ * 3. Let the Pacing call back, or fail with the number of the chunk that was rejected.
+ *
+ * Subclasses differ in when they learn a chunk's indexes: at once, or from the owner of a shared log.
+ */
+export abstract class Appender<In, Result> {
+  hasInput = false
+  protected abstract readonly commits: Commits
+  protected readonly call: StreamCall
+  readonly pacing: Pacing
+  protected readonly producers: StreamProducers<In, Result>
+  protected readonly rotateBy: RotateBy | undefined
+  protected readonly uniqueBy: Repeats | undefined
+  /** Number of chunks handled so far. */
+  protected chunks = 0
+  readonly #log: AppenderLog<In, Result>
+  readonly #options: Pick<StreamInputOptions, 'input' | 'key'>
+  readonly #splitter: LineSplitter | undefined
+  readonly #producerId: string | undefined
+  /** Undefined with `input: 'lines'`, where the splitter calls `onInvalid`. */
+  readonly #onInvalid: ((error: WalError, chunk: unknown) => void) | undefined
+  /** That of the splitter, or of a lines() that is piped into the stream. */
+  #firstLine: FirstLine | undefined
+  /** What a chunk has last had to wait for. */
+  #lastWait: Promise<void> | undefined
+  /** See abandon(). */
+  #abandonment: Error | undefined
+  /** See interrupt(). */
+  #interruption: Error | undefined
+
+  constructor(call: StreamCall, log: AppenderLog<In, Result>, options: StreamInputOptions) {
+    checkInputOptions(call, options)
+    const { input = 'data', key, producer, rotateBy } = options
+    this.call = call
+    this.pacing = call === 'appendTo()' ? new WithoutBackpressure() : new WithBackpressure(log)
+    this.rotateBy = rotateBy && new RotateBy(rotateBy)
+    this.#log = log
+    this.#options = { input, key }
+    this.#producerId = producer?.id
+    if (options.input === 'lines') this.#splitter = this.#createSplitter(options)
+    else this.#onInvalid = options.onInvalid as (error: WalError, chunk: unknown) => void
+    this.producers = new StreamProducers(log, options)
+    this.watchFirstLine(this.#splitter?.firstLine)
+  }
+
+  #createSplitter(options: LinesOptions): LineSplitter {
+    // Only the splitter has the bytes of a line for `onInvalid`, so it checks each line in advance.
+    const validate = options.onInvalid && ((value: unknown) => this.#assertLineIsStorable(value))
+    return createSplitter(this.#log.encoding, options, validate)
+  }
+
+  #assertLineIsStorable(value: unknown): void {
+    const data = encodeData(this.#log.encoding, value as never)
+    assertBatchFits([{ data, key: this.#options.key }], this.#producerId, this.#log.writer.builder.sizeLimits)
+  }
+
+  // ---- The stream's side
+
+  /** Implements `_write`. It allocates nothing unless it has to wait or to split lines. */
+  write(chunk: unknown, encoding: BufferEncoding, callback: Callback): void {
+    if (this.#interruption !== undefined) return void callback(this.#interruption)
+    this.hasInput = true
+    if (this.#splitter === undefined) this.#writeChunk(chunk, callback)
+    else this.#appendPieces(this.#splitter, pieces(chunk as Piece, encoding), callback)
+  }
+
+  #writeChunk(chunk: unknown, callback: Callback): void {
+    let isAppended: boolean
+    try {
+      isAppended = this.#tryAppend(chunk, undefined)
+    } catch (error) {
+      this.#reject(error, undefined, callback)
+      return
+    }
+    if (isAppended) this.pacing.acknowledge(1, callback)
+    else this.#appendAll([{ chunk }], 0, callback)
+  }
+
+  /** The first step of `_final`. Handles a last line that has no newline. */
+  flush(callback: Callback): void {
+    if (this.#abandonment !== undefined) this.#abortWhenCommitted(this.#abandonment, callback)
+    else if (this.#interruption !== undefined) callback(this.#interruption)
+    else if (this.#splitter === undefined) callback()
+    else this.#appendLines(this.#splitter.end(), callback)
+  }
+
+  /** Resolves once the chunks that were handled so far are committed, or their earlier copies are. */
+  abstract committed(): Promise<void>
+
+  /** `writeNothing` must write an empty string, which appends the line that the splitter has held back. See FirstLine. */
+  onLineDue(writeNothing: () => void): void {
+    this.#splitter?.firstLine.limitHold(systemClock, writeNothing)
+  }
+
+  /** Call it if somebody waits for a commit before the end of the input. */
+  stopHoldingLines(): void {
+    this.#splitter?.firstLine.stopHolding()
+  }
+
+  /** Call it if the input stops without an end. */
+  releaseHeldLine(): void {
+    this.#splitter?.firstLine.releaseNow()
+  }
+
+  watchFirstLine(firstLine: FirstLine | undefined): void {
+    if (firstLine === undefined) return
+    this.#firstLine = firstLine
+    firstLine.onHold = this.#onHold.bind(this)
+  }
+
+  #onHold(ended: Promise<void>): void {
+    expectLine(this.#log.sharedReader ?? this.#log, this.#untilAppended(ended))
+  }
+
+  /** A line whose hold has ended takes a tick to leave lines(), and may then have to wait for its producer or for room. */
+  async #untilAppended(holdEnded: Promise<void>): Promise<void> {
+    await holdEnded
+    await nextTurn()
+    if (this.#lastWait !== undefined) await settled(this.#lastWait).then(nextTurn)
+  }
+
+  /** For disposal. flush() then stores only complete lines, and fails with `aborted` once all chunks are committed. */
+  abandon(aborted: Error, onFullLog: (error: Error) => void): void {
+    this.#abandonment = aborted
+    this.stopWaitingForSpace(onFullLog)
+  }
+
+  get isAbandoned(): boolean {
+    return this.#abandonment !== undefined
+  }
+
+  /** Makes the stream fail if or when the log is full. */
+  protected abstract stopWaitingForSpace(fail: (error: Error) => void): void
+
+  #abortWhenCommitted(aborted: Error, callback: Callback): void {
+    const abort: Callback = error =>
+      settle(keepAliveUntil(this.committed()), failure => callback(failure ?? error ?? aborted))
+    if (this.#splitter === undefined) abort()
+    else this.#appendLines(this.#splitter.abandon(), abort)
+  }
+
+  /** The last step of `_final`. */
+  abstract finish(): Promise<void>
+
+  /** Implements `_destroy`. A line that is held back is appended first, because any other line would have been. */
+  destroy(error: Error | null, callback: Callback): void {
+    const held = this.#firstLine?.take()
+    if (held === undefined || this.#firstLine!.wasPassedOn) this.stop(error, callback)
+    else this.#appendLastLine(held.line, () => this.stop(error, callback))
+  }
+
+  /** Does not wait for room, which a full disk may never have. */
+  #appendLastLine(item: Item, then: () => void): void {
+    let loading: Promise<void> | undefined
+    try {
+      if (!this.append(item.chunk, item.line)) loading = (this.uniqueBy ?? this.producers).load()
+    } catch {
+      // The stream reports why it was destroyed, and its totals show that it has stored nothing.
+    }
+    this.#lastWait = loading
+    if (loading === undefined) then()
+    else settle(keepAliveUntil(loading), error => (error ? then() : this.#appendLastLine(item, then)))
+  }
+
+  /** The rest of destroy(). Must call `pacing.cancel()`. */
+  protected abstract stop(error: Error | null, callback: Callback): void
+
+  /**
+   * Fails `stream` because of an event in the log. If nobody has written to it or listens to it, as after pipeline() has
+   * thrown, the error would crash the process although nothing is lost. Its first write() or end() then gets the error.
+   */
+  interrupt(stream: Writable, error: Error): void {
+    // After a tail truncation, a held line would be the only trace of the interrupted input.
+    this.#firstLine?.take()
+    const isUsed = this.hasInput || stream.writableLength > 0 || stream.writableEnded
+    if (isUsed || stream.listenerCount('error') > 0) stream.destroy(error)
+    else this.#interruption ??= error
+  }
+
+  get isWaiting(): boolean {
+    return this.pacing.isWaiting
+  }
+
+  get report(): StreamReport {
+    return { ...this.commits.totals, skippedChunks: this.uniqueBy?.repeats ?? this.producers.skippedChunks }
+  }
+
+  get unterminatedBytes(): number {
+    return this.#splitter?.unterminatedBytes ?? 0
+  }
+
+  async settled(): Promise<StreamReport> {
+    await keepAliveUntil(this.commits.settled)
+    return this.report
+  }
+
+  // ---- The loop over the chunks of a write
+
+  /** Splits a piece only once the lines before it are appended. A loop, because most callbacks are synchronous. */
+  #appendPieces(splitter: LineSplitter, rest: Piece[], callback: Callback): void {
+    while (rest.length > 1) {
+      let isAppended = false
+      let hasReturned = false
+      this.#appendLines(splitter.write(rest.shift()!), error => {
+        if (error || this.pacing.isCutOff) callback(error ?? this.pacing.cancellation?.error ?? destroyedError())
+        else if (hasReturned) this.#appendPieces(splitter, rest, callback)
+        else isAppended = true
+      })
+      hasReturned = true
+      if (!isAppended) return
+    }
+    this.#appendLines(splitter.write(rest[0]!), callback)
+  }
+
+  #appendLines({ lines, error }: Lines, callback: Callback): void {
+    this.#appendAll(lines, 0, appendError => callback(appendError ?? error))
+  }
+
+  #appendAll(items: readonly Item[], first: number, callback: Callback): void {
+    let next = first
+    let event: Promise<void> | undefined
+    try {
+      while (next < items.length && event === undefined && !this.pacing.isCutOff) {
+        const count = this.#appendFrom(items, next)
+        if (count === 0) event = this.pacing.prepare(this.uniqueBy ?? this.producers)
+        next += count
+      }
+    } catch (error) {
+      this.#reject(error, items[next]!.line, callback)
+      return
+    }
+    this.#lastWait = event
+    if (event !== undefined) this.pacing.resumeAfter(event, callback, () => this.#appendAll(items, next, callback))
+    else if (next < items.length) callback(this.pacing.cancellation?.error ?? destroyedError())
+    else this.pacing.acknowledge(next - first, callback)
+  }
+
+  /** Appends the item at `offset`, and possibly some that follow it. Returns how many, which is 0 if it must wait. */
+  #appendFrom(items: readonly Item[], offset: number): number {
+    const item = items[offset]!
+    if (item.invalidBefore) {
+      this.producers.allowGap(this.#producerId, item.invalidBefore)
+      // The line may be tried again after a wait, and must not widen the gap twice.
+      item.invalidBefore = 0
+    }
+    if (!this.#tryAppend(item.chunk, item.line)) return 0
+
+    const following = this.appendFollowing?.(items, offset + 1) ?? 0
+    this.chunks += following
+    return 1 + following
+  }
+
+  /** Returns false if the log cannot accept the chunk yet, or if the chunk's producer must be loaded first. */
+  #tryAppend(chunk: unknown, line: number | undefined): boolean {
+    if (!this.pacing.hasRoom || !this.append(chunk, line)) return false
+    this.chunks++
+    return true
+  }
+
+  /** A version conflict is reported only once the competing entry is committed. */
+  #reject(thrown: unknown, line: number | undefined, callback: Callback): void {
+    const error = withNumber(thrown, this.chunks + 1, line, this.#options.input === 'batch')
+    if ((error as WalError).code !== 'WAL_WRONG_EXPECTED_VERSION') callback(error)
+    else this.pacing.resumeAfter(this.#log.confirmRejection(error), callback, () => callback(error))
+  }
+
+  // ---- One chunk
+
+  /** Returns false if the chunk's producer must be loaded first. */
+  protected abstract append(chunk: unknown, line: number | undefined): boolean
+
+  /** Called after each append() of a line. Returns how many of the lines from `first` on it has appended too. */
+  protected appendFollowing: ((lines: readonly Item[], first: number) => number) | undefined
+
+  /** The general route, which works with all options. Returns undefined if the chunk was skipped. */
+  protected appendBatch(chunk: unknown): Result | 'unloaded' | undefined {
+    if ((this.#onInvalid ?? this.rotateBy) === undefined) return this.producers.append(chunk, this.#toBatch(chunk))
+    // The chunk comes again after the load, and must not be judged twice.
+    if (this.producers.mustLoadOwn()) return 'unloaded'
+
+    // Only these steps judge the record. An error of a producer, such as a sequence out of order, fails the stream.
+    let batch: BatchChunk<In>
+    let encoded: EntryInput<Uint8Array>[]
+    try {
+      batch = this.#toBatch(chunk)
+      encoded = this.#encodeStorable(batch)
+    } catch (error) {
+      this.divert(error, chunk)
+      return undefined
+    }
+    // A `rotateBy` that keeps state must see the same records in each run, also those that the producer skips.
+    return this.producers.append(chunk, batch, encoded, this.rotateBy?.valueFor(chunk))
+  }
+
+  /** Passes a chunk that was not appended to `onInvalid`. Throws `thrown` if that does not apply. */
+  protected divert(thrown: unknown, chunk: unknown): void {
+    const onInvalid = this.#onInvalid
+    if (onInvalid === undefined) throw thrown
+
+    const error = recordError(thrown)
+    const isBatch = this.#options.input === 'batch'
+    onInvalid(withNumber(error, this.chunks + 1, undefined, isBatch) as WalError, chunk)
+    const namedId = isBatch ? (chunk as BatchChunk<In> | undefined)?.producer?.id : undefined
+    this.producers.allowGap(namedId ?? this.#producerId)
+  }
+
+  #toBatch(chunk: unknown): BatchChunk<In> {
+    return toBatch<In>(this.call, chunk, this.#options)
+  }
+
+  /** Encodes a batch, and throws if the log cannot store it. */
+  #encodeStorable({ entries, producer }: BatchChunk<In>): EntryInput<Uint8Array>[] {
+    const size = new BatchSize(this.#log.writer.builder)
+    const encoded = entries.map(entry => ({
+      ...entry,
+      data: size.add(this.#log.writer.admission.encode(entry.data), entry.headers),
+    }))
+    assertBatchFits(encoded, producer?.id ?? this.#producerId, this.#log.writer.builder.sizeLimits)
+    return encoded
+  }
+}
+
+export function createSplitter(
+  encoding: Encoding<never, unknown>,
+  options: LinesOptions & { uniqueBy?: unknown },
+  validate?: (value: unknown) => void,
+): LineSplitter {
+  const as = lineConversion(encoding, options)
+  const lineInput = lineInputOf(encoding)
+  const common = { ...options, as, validate }
+  if (lineInput === undefined || as !== lineInput.as) return new LineSplitter(common)
+
+  const hasSchema = lineInput.validate !== undefined
+  const needsValues = hasSchema || (options.uniqueBy !== undefined && as === 'json')
+  const { lossy } = lineInput
+  return new VerbatimSplitter({
+    ...common,
+    lossy,
+    jsonChecker,
+    needsValues,
+    ...(hasSchema && { repeatsName, hasSchema }),
+  })
+}
+
+/** Copies an error of the log, unless it is about one record. A paused log, for example, has one error for all callers. */
+function unshared(error: Error): Error {
+  if (!(error instanceof WalError)) return error
+  const { code, message, cause, stack } = error
+  if (RECORD_ERRORS.includes(code) || code === 'WAL_WRONG_EXPECTED_VERSION') return error
+  return Object.assign(new WalError(code, message, { ...error, cause }), { message, stack })
+}
+
+/** Returns the error with the number of its chunk or line. A log that has failed or closed rejects no particular chunk. */
+export function withNumber(thrown: unknown, chunk: number, line: number | undefined, isBatch = false): Error {
+  if (thrown instanceof WalError && (thrown.code === 'WAL_FAILED' || thrown.code === 'WAL_CLOSED')) return thrown
+  const [unit, number] = line === undefined ? ['chunk', chunk] : ['line', line]
+  const error = isError(thrown) ? unshared(thrown) : new Error(show(thrown), { cause: thrown })
+  // `onInvalid` can rethrow an error that has its number already.
+  if (Reflect.get(error, unit) === number) return error
+
+  const noun = isBatch ? 'Batch' : 'Record'
+  const message = `${unit === 'chunk' ? noun : 'Line'} ${number}: ${error.message}`
+  // Reflect.set() does not throw if an error from user code is read-only.
+  Reflect.set(
+    error,
+    'stack',
+    error.stack?.replace(error.message, () => message),
+  )
+  Reflect.set(error, 'message', message)
+  Reflect.set(error, unit, number)
+  return error
+}
+
+/**
+ * Returns the result for `write()`. A stream considers only its own buffer, so it would request more data while the log
+ * applies backpressure.
+ */
+export function applyBackpressure(stream: Writable, hasRoom: boolean, isWaiting: boolean): boolean {
+  if (!isWaiting) return hasRoom
+  ;(stream as unknown as { _writableState: { needDrain: boolean } })._writableState.needDrain = true
+  return false
+}

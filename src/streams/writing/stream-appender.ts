@@ -1,0 +1,286 @@
+import { encodeData } from '../../codec/encodings/encoding.js'
+import { VerbatimLine } from '../../codec/encodings/verbatim.js'
+import type { NumberedChunk } from '../../common/backend/admission.js'
+import type { Log, LogBackend } from '../../common/backend/log.js'
+import type { AppendSeries, OnAccept, OnAppend } from '../../common/internals.js'
+import type { EntryInput } from '../../common/types/entries.js'
+import type { IndexRange } from '../../common/types/reports.js'
+import type { StreamInputOptions } from '../../common/types/write-streams.js'
+import { keepAliveUntil } from '../../util/keep-alive.js'
+import { nextTurn } from '../../util/timers.js'
+import { toEntry } from '../input/input.js'
+import { recordError } from '../input/record-error.js'
+import { alwaysFittingBytes } from '../input/unstorable.js'
+import { type Callback, settle, waitForSettled } from '../node/lifecycle.js'
+import { type Outcome, UniqueBy } from '../unique/unique-by.js'
+import { Appender, type Item, type StreamCall, withNumber } from './appender.js'
+import { CommitTracker } from './commit-tracker.js'
+
+/** The methods that serve as one stream's append() and appendFollowing(). */
+interface Route {
+  append(chunk: unknown, line: number | undefined): boolean
+  appendFollowing?(lines: readonly Item[], first: number): number
+}
+
+/** Appends to a log that this process writes. Its options decide once which route all of its chunks take. */
+export class StreamAppender<In> extends Appender<In, IndexRange> {
+  /** Called with the index range of each appended chunk. */
+  onAppend: ((firstIndex: number, lastIndex: number) => void) | undefined
+  protected readonly commits: CommitTracker
+  declare protected readonly uniqueBy: UniqueBy | undefined
+  protected readonly append: Route['append']
+  /** An empty batch stores only a producer's sequence, so it has no entry whose commit could be awaited. */
+  protected endsWithEmptyBatch = false
+  readonly #log: Log<unknown, In>
+  readonly #entryOptions: { key: string } | undefined
+  readonly #options: Pick<StreamInputOptions, 'input' | 'onInvalid' | 'newestBy'>
+  #lastIndex = 0
+  #stopWatchingSpace: (() => void) | undefined
+  /** The longest line that a run takes. Only the general route checks the size of a record before `rotateBy` gets it. */
+  #maxLineBytes: number | undefined
+  /** What user code threw for the line that ended a run. It must not run again, because it could then accept the line. */
+  #nextLineFailure: { error: unknown } | undefined
+
+  constructor(call: StreamCall, log: Log<unknown, In>, options: StreamInputOptions) {
+    super(call, log, options)
+    this.commits = new CommitTracker(log, call === 'writable()')
+    this.#log = log
+    this.#entryOptions = options.key === undefined ? undefined : { key: options.key }
+    this.#options = { input: options.input, onInvalid: options.onInvalid, newestBy: options.newestBy }
+    if (options.uniqueBy !== undefined)
+      this.uniqueBy = new UniqueBy(call, log as LogBackend<unknown, never>, options, this.rotateBy)
+
+    const route = this.#chooseRoute(options)
+    this.append = route.append
+    this.appendFollowing = route.appendFollowing
+  }
+
+  // ---- Routes. The general one works with all options, and the others only save time.
+
+  #chooseRoute({ input = 'data', key, producer, rotateBy, onInvalid }: StreamInputOptions): Route {
+    if (this.uniqueBy !== undefined) return { append: this.#appendUnique }
+    if (producer === undefined && rotateBy === undefined) {
+      if (input === 'data' || input === 'lines') return { append: this.#appendData }
+      if (input === 'entry' && onInvalid === undefined) return { append: this.#appendEntry }
+    }
+    const isNumbered = producer !== undefined && producer.sequence === undefined
+    if (isNumbered && input === 'lines' && key === undefined && this.call === 'writable()')
+      return { append: this.#appendNumberedLine, appendFollowing: this.#appendRun }
+    return { append: this.#appendGeneral }
+  }
+
+  /** A rejected accept() has no effect, so the chunk needs no check in advance. */
+  #appendData(chunk: unknown): boolean {
+    let index: number
+    try {
+      index = this.#log.writer.admission.accept(chunk as In, this.#entryOptions)
+    } catch (error) {
+      this.divert(error, chunk)
+      return true
+    }
+    this.#appended(index, index)
+    return true
+  }
+
+  #appendEntry(chunk: unknown): boolean {
+    const entry = toEntry(this.call, chunk as EntryInput<In>, this.#entryOptions?.key)
+    const index = this.#log.writer.admission.accept(entry.data, entry)
+    this.#appended(index, index)
+    return true
+  }
+
+  #appendUnique(chunk: unknown, line: number | undefined): boolean {
+    let entry: EntryInput<unknown> | undefined
+    try {
+      if (this.#options.input === 'entry')
+        entry = toEntry(this.call, chunk as EntryInput<In>, undefined, this.#options.newestBy !== undefined)
+    } catch (error) {
+      return this.conclude(recordError(error), chunk, line, this.chunks + 1)
+    }
+    return this.appendRecord(chunk, entry, line)
+  }
+
+  protected appendRecord(chunk: unknown, entry: EntryInput<unknown> | undefined, line: number | undefined): boolean {
+    return this.conclude(this.uniqueBy!.append(chunk, entry), chunk, line, this.chunks + 1)
+  }
+
+  /** Returns false if the record must wait. Throws its refusal, unless the stream has `onInvalid`. */
+  protected conclude(outcome: Outcome, chunk: unknown, line: number | undefined, number: number): boolean {
+    if (typeof outcome === 'string') return outcome === 'repeat'
+    const onInvalid = this.#options.onInvalid as ((error: Error, chunk: unknown) => void) | undefined
+    if (typeof outcome === 'number') this.#appended(outcome, outcome)
+    else if (onInvalid === undefined) throw outcome
+    else onInvalid(withNumber(outcome, number, line), line === undefined ? chunk : bytesOfLine(chunk))
+    return true
+  }
+
+  #appendGeneral(chunk: unknown): boolean {
+    const range = this.appendBatch(chunk)
+    if (range === 'unloaded') return false
+    if (range === undefined) return true
+    this.endsWithEmptyBatch = range.count === 0
+    if (range.count > 0) this.#appended(range.firstIndex, range.lastIndex)
+    return true
+  }
+
+  /** The first line of a run takes the general route, which checks the producer. */
+  #appendNumberedLine(line: unknown): boolean {
+    if (this.#nextLineFailure !== undefined) throw this.#nextLineFailure.error
+    return this.#appendGeneral(line)
+  }
+
+  /** The lines that follow it skip those checks. The run ends before a line that is invalid or must wait. */
+  #appendRun(lines: readonly Item[], first: number): number {
+    const count = this.producers.appendFollowing(offset => this.#checkLine(lines[first + offset]?.chunk))
+    if (count > 0) this.#appended(this.#lastIndex + 1, this.#lastIndex + count)
+    return count
+  }
+
+  /** Runs the schema and `rotateBy`. Returns undefined to end the run. */
+  #checkLine(line: unknown): NumberedChunk | undefined {
+    this.#maxLineBytes ??= alwaysFittingBytes(this.#log.writer.builder.sizeLimits)
+    if (!(line instanceof VerbatimLine) || line.bytes.length > this.#maxLineBytes) return undefined
+    try {
+      const payload = encodeData(this.#log.encoding, line as never)
+      if (payload.length > this.#maxLineBytes) return undefined
+      const rotationValue = this.rotateBy?.valueFor(line)
+      // If they have destroyed the stream, another one may have leased the producer's id.
+      return this.pacing.cancellation === undefined ? { payload, input: line.bytes, rotationValue } : undefined
+    } catch (error) {
+      this.#nextLineFailure = { error }
+      return undefined
+    }
+  }
+
+  #appended(firstIndex: number, lastIndex: number): void {
+    this.#lastIndex = lastIndex
+    this.commits.add(firstIndex, lastIndex)
+    this.onAppend?.(firstIndex, lastIndex)
+  }
+
+  committed(): Promise<void> {
+    const index = Math.max(this.#lastIndex, this.uniqueBy?.lastMatched ?? 0)
+    return this.endsWithEmptyBatch ? waitForSettled(this.#log, index) : this.#log.committed(index)
+  }
+
+  // ---- The end of the stream
+
+  protected stopWaitingForSpace(fail: (error: Error) => void): void {
+    const { events, writer } = this.#log
+    // Within a turn, a stream that has nothing left to store is destroyed, and no longer fails.
+    const check = () => settle(nextTurn(), () => writer.pauseError && fail(writer.pauseError))
+    events.on('pause', check)
+    const stopWatching = () => void events.off('pause', check)
+    this.#stopWatchingSpace = stopWatching
+    check()
+  }
+
+  async finish(): Promise<void> {
+    await waitForSettled(this.#log, Math.max(this.#lastIndex, this.uniqueBy?.lastMatched ?? 0))
+    await this.finishProducers()
+  }
+
+  /** Resolves when the first copies of the skipped records are committed. */
+  protected async finishRepeats(): Promise<void> {
+    if (this.uniqueBy !== undefined) await this.#log.committed(this.uniqueBy.lastMatched)
+  }
+
+  protected async finishProducers(): Promise<void> {
+    await this.producers.finish()
+    this.producers.release()
+  }
+
+  /**
+   * A failure is reported after the accepted entries have committed, so that the report is final
+   * by then. An abort does not wait, and neither does a log that is paused, which may last indefinitely.
+   */
+  protected stop(error: Error | null, callback: Callback): void {
+    this.#stopWatchingSpace?.()
+    this.producers.release()
+    this.pacing.cancel(error)
+    this.commits.hurry()
+    const { events, status } = this.#log
+    if (!error || error.name === 'AbortError' || status === 'paused' || !this.commits.hasPending) {
+      callback(error)
+      return
+    }
+    const committedOrPaused = new Promise<void>(resolve => {
+      const done = () => {
+        events.off('pause', done)
+        resolve()
+      }
+      events.on('pause', done)
+      void this.commits.settled.then(done)
+    })
+    settle(committedOrPaused, () => callback(error))
+  }
+}
+
+function bytesOfLine(line: unknown): Buffer {
+  if (line instanceof VerbatimLine) return Buffer.from(line.bytes)
+  return Buffer.isBuffer(line) ? line : Buffer.from(typeof line === 'string' ? line : JSON.stringify(line))
+}
+
+/** appendTo() has awaited its own entries. It must not force a sync, or wait for other writers on a paused log. */
+class SeriesAppender extends StreamAppender<never> {
+  /** Gets a promise for each deferred record. It rejects if that record or an earlier one has failed. */
+  onDefer: ((handled: Promise<void>) => void) | undefined
+  /** The last deferred record, until it is handled. It stays if it fails, so that no later record is stored. */
+  #lastDeferred: Promise<void> | undefined
+
+  /** An Observable cannot wait for a file descriptor, so a record that needs one waits in memory, as do those behind it. */
+  protected override appendRecord(chunk: unknown, entry: EntryInput<unknown> | undefined, line: number | undefined) {
+    if (this.#lastDeferred === undefined && super.appendRecord(chunk, entry, line)) return true
+    const uniqueBy = this.uniqueBy!
+    const store = uniqueBy.defer(chunk, entry)
+    const number = this.chunks + 1
+    const handled = (this.#lastDeferred ?? Promise.resolve()).then(async () => {
+      try {
+        while (!this.conclude(store(), chunk, line, number)) await keepAliveUntil(uniqueBy.load()!)
+      } catch (error) {
+        throw withNumber(error, number, line)
+      }
+      if (this.#lastDeferred === handled) this.#lastDeferred = undefined
+    })
+    this.#lastDeferred = handled
+    this.onDefer!(handled)
+    return true
+  }
+
+  override async finish(): Promise<void> {
+    await this.finishRepeats()
+    return this.endsWithEmptyBatch ? super.finish() : this.finishProducers()
+  }
+}
+
+export function appendSeries(
+  log: Log<unknown, never>,
+  options: StreamInputOptions,
+  onAppend: OnAppend,
+  onAccept: OnAccept,
+): AppendSeries {
+  const appender = new SeriesAppender('appendTo()', log, options)
+
+  // The entries of one commit share its promise. Reporting consecutive ones together saves several promises for each.
+  let newest: { committed: Promise<void>; firstIndex: number; lastIndex: number } | undefined
+  const report = (firstIndex: number, lastIndex: number) => {
+    onAccept(firstIndex, lastIndex)
+    const committed = log.committed(lastIndex)
+    if (newest?.committed === committed && newest.lastIndex + 1 === firstIndex) {
+      newest.lastIndex = lastIndex
+      return
+    }
+
+    const run = { committed, firstIndex, lastIndex }
+    newest = run
+    onAppend(committed.then(() => run))
+  }
+  const reportDeferred = (handled: Promise<void>) => {
+    // An append without entries keeps the subscription open. An error is queued anew, behind the earlier records' entries.
+    const reported = handled.catch(error => onAppend(Promise.reject(error)))
+    onAppend(reported.then(() => ({ firstIndex: 0, lastIndex: -1 })))
+  }
+  appender.onAppend = report
+  appender.onDefer = reportDeferred
+  return appender
+}

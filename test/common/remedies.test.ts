@@ -1,0 +1,62 @@
+import { expect, it } from 'vitest'
+import { internalsOf } from '../../src/common/internals.js'
+import { backupWal } from '../../src/extensions/admin/index.js'
+import { forwardToHttp } from '../../src/extensions/http/index.js'
+import { inspectorFor } from '../../src/extensions/inspector/index.js'
+import { directoryStore, shipWal } from '../../src/extensions/ship/index.js'
+import { exportToPrometheus } from '../../src/extensions/telemetry/prometheus.js'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
+import { bytes, followWal, json, openWal, type Wal } from '../../src/index.js'
+import { openLog } from '../helpers/open-log.js'
+import { CAN_SHARE } from '../helpers/platform.js'
+import { sharedFixture } from '../helpers/shared/fixture.js'
+
+it('names json() for an object in a log without an encoding, and says that it needs a new log', async () => {
+  const disk = new SimulatedFileSystem()
+  const wal = await openLog(disk, { encoding: bytes() })
+  await expect(wal.append({ item: 'tea' } as never)).rejects.toThrow(/Pass encoding: json\(\).*create a new log/)
+  await wal.close()
+
+  await expect(openLog(disk, { encoding: json() })).rejects.toThrow('create a new log in another directory')
+})
+
+it('names wal.consumer() if forwardToHttp() gets the log', async () => {
+  const forwarding = forwardToHttp((await openLog()) as never, { url: 'http://127.0.0.1:1' })
+  await expect(forwarding).rejects.toThrow('got an instance of Wal. Pass wal.consumer(name).')
+})
+
+it('names a wrong argument by its public type', async () => {
+  const fileSystem = new SimulatedFileSystem()
+  const wal = await openLog(fileSystem, { encoding: json() })
+  await using follower = await followWal('/log', { fileSystem, encoding: json() })
+  const values: Record<string, unknown> = { Wal: wal, WalFollower: follower }
+  if (CAN_SHARE) values['SharedWal'] = await sharedFixture().share()
+
+  for (const [type, value] of Object.entries(values))
+    await expect(openWal(value as never)).rejects.toThrow(`an instance of ${type}.`)
+})
+
+it.each<[string, (wal: Wal<string>) => unknown]>([
+  ['shipWal()', wal => shipWal(wal, directoryStore('archive'))],
+  ['inspectorFor()', wal => inspectorFor(wal)],
+  ['exportToPrometheus()', wal => exportToPrometheus(wal, {} as never, {} as never)],
+])('names the version if %s gets a log whose internals have another layout', async (_, call) => {
+  const wal = await openLog()
+  const foreign = { tail: wal.tail, stats: wal.stats, [Symbol.for('walrus-wal.internals')]: internalsOf(wal) }
+  await expect(async () => call(foreign as never)).rejects.toThrow('from this version of walrus-wal')
+})
+
+it('names segmentMaxBytes for a size in the rotation option', async () => {
+  await expect(openLog(undefined, { rotation: { maxBytes: 1 << 20 } as never })).rejects.toThrow('use segmentMaxBytes')
+})
+
+it.runIf(CAN_SHARE)('names backupWal() for backup() on a shared log, and that call works', async () => {
+  const { share, directory } = sharedFixture()
+  const wal = await share()
+  await wal.append('a')
+  const target = `${directory}-copy`
+
+  const refusal = { code: 'WAL_UNSUPPORTED', message: expect.stringContaining('backupWal(wal.directory, target)') }
+  await expect((wal as unknown as Wal<unknown>).backup(target)).rejects.toMatchObject(refusal)
+  expect(await backupWal(wal.directory, target)).toMatchObject({ lastIndex: 1 })
+})
