@@ -8,7 +8,7 @@ import { inspectorPage } from './inspector-page.mjs'
 rmSync('dist', { recursive: true, force: true })
 await inspectorPage(process.cwd())
 await build(bundles)
-cpSync('src/streams/load-readable-stream.cjs', 'dist/load-readable-stream.cjs')
+cpSync('src/streams/node/load-readable-stream.cjs', 'dist/load-readable-stream.cjs')
 
 execFileSync(process.execPath, ['node_modules/typescript/bin/tsc', '-p', 'tsconfig.build.json'], {
   stdio: 'inherit',

@@ -15,6 +15,6 @@ await build({
   resolve: { alias: { 'walrus-wal': resolve('src/index.ts') } },
   output: { dir: 'build/demo', codeSplitting: false },
 })
-cpSync('src/streams/load-readable-stream.cjs', 'build/demo/load-readable-stream.cjs')
+cpSync('src/streams/node/load-readable-stream.cjs', 'build/demo/load-readable-stream.cjs')
 
 process.exitCode = spawnSync(process.execPath, ['build/demo/tour.js'], { stdio: 'inherit' }).status ?? 1

@@ -9,7 +9,7 @@ import { fromRoot } from './project.js'
 
 /** Each user has a bundle, because the integration tier runs as root. */
 const BUNDLE = fromRoot('build', `source-bundle-${process.getuid?.() ?? 0}`)
-const LOADER = 'streams/load-readable-stream.cjs'
+const LOADER = 'streams/node/load-readable-stream.cjs'
 
 const withSlashes = (path: string): string => path.replaceAll(sep, '/')
 

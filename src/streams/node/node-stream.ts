@@ -1,7 +1,7 @@
 import { createRequire } from 'node:module'
 import type * as NodeStream from 'node:stream'
 import { builtin } from '../../util/builtins.js'
-import load from '../load-readable-stream.cjs'
+import load from './load-readable-stream.cjs'
 import { type Composing, composeWith, failOnAbort, type Operator } from './operators.js'
 
 type Streams = Pick<typeof NodeStream, 'Duplex' | 'Readable' | 'Transform' | 'Writable' | 'finished'>
