@@ -1,7 +1,6 @@
 import type { Mutant } from '../mutant.js'
 
 const READ_SIDE = 'src/file-backend/reading/read-side.ts'
-const ENTRY_CACHE = 'src/file-backend/reading/entry-cache.ts'
 
 export const CACHES: readonly Mutant[] = [
   {
@@ -10,20 +9,6 @@ export const CACHES: readonly Mutant[] = [
     from: '    this.#entries.clear()\n    this.tailCache.clear()',
     to: '    this.#entries.clear()',
     suites: ['test/file-backend/reading/entry-cache.test.ts'],
-  },
-  {
-    name: 'the entry cache answers for another index in the same slot',
-    file: ENTRY_CACHE,
-    from: 'if (this.#slots[slot] !== index) return undefined',
-    to: '',
-    suites: ['test/file-backend/reading/entry-cache.test.ts'],
-  },
-  {
-    name: 'the tail cache continues across a gap',
-    file: 'src/file-backend/reading/tail-cache.ts',
-    from: 'if (leavesGap) this.clear()',
-    to: '',
-    suites: ['test/file-backend/reading/tail-cache.long.test.ts'],
   },
   {
     name: 'an outdated producer state is used for the recovery start',

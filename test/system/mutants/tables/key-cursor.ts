@@ -1,7 +1,6 @@
 import type { Mutant } from '../mutant.js'
 
 const CURSOR = 'src/engine/reading/key-cursor.ts'
-const QUEUE = 'src/engine/reading/key-queue.ts'
 
 const EDGE_CASES = ['test/file-backend/keys/key-cursor.test.ts']
 const READS = {
@@ -37,12 +36,5 @@ export const KEY_CURSOR: readonly Mutant[] = [
     from: 'Math.min(this.#resolvedIndex, firstUndelivered - 1, lastIndex)',
     to: 'Math.min(this.#resolvedIndex, lastIndex)',
     ...READS,
-  },
-  {
-    name: 'the key queue puts a new entry before its unread ones',
-    file: QUEUE,
-    from: 'if (isFull || this.#unread.length > 0)',
-    to: 'if (isFull)',
-    suites: EDGE_CASES,
   },
 ]

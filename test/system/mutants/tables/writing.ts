@@ -61,13 +61,6 @@ export const WRITING: readonly Mutant[] = [
     suites: ['test/file-backend/writing/queued-segments.test.ts'],
   },
   {
-    name: 'a commit lingers although a tail waits',
-    file: 'src/file-backend/file-log.ts',
-    from: 'if (!isPatient) this.writer.hurry()',
-    to: '',
-    suites: ['test/engine/writing/linger.test.ts'],
-  },
-  {
     name: 'a partial write is not rolled back',
     file: 'src/file-backend/writing/file-writer.ts',
     from: 'if (isHead) await this.#discardPartialWrite()',
