@@ -11,6 +11,11 @@ import { rejectedPaths } from './schema-issues.js'
  * the log would store for a record. A value counts as generated only if each run gives another, or the current time. Any
  * other default must be equal, because the first record may have had another value.
  * `clockFields` belongs to one encoding, and remembers what the wait for the clock has shown.
+ *
+ * An entry does not record which of its values were generated, so this has limits:
+ * - A retry that omits an id which the first request gave counts as the same record.
+ * - A constant default that happens to be today's date counts as the current time on that day.
+ * - A retry is refused once a coarse default that is not the current time has changed, such as `'order-' + seconds`.
  */
 export function differOnlyInGenerated(
   stored: unknown,

@@ -23,6 +23,7 @@ const MAX_HOLD_MS = 500
  * it ends there, so that its speed never decides whether it is valid.
  *
  * sync() and close() wait for the end of the hold. If they ended it, any caller could make an upload store its array.
+ * They do not see the hold if another stage lies between lines() and the write stream.
  */
 export class FirstLine {
   /** False once somebody needs the line before the end of the input. */

@@ -28,6 +28,9 @@
  * this log, which restarts without another takeover. Until its first restore point is stored, a restore returns the
  * last state of the previous owner.
  *
+ * An outdated copy from `cp -r` passes for the owner if it has been written to, has started 100 further epochs without a
+ * shipper, and has deleted its old segments.
+ *
  * A replaced owner can take the archive back, which starts a new generation. Its earlier shippers stay fenced,
  * because a claim fences by its name and not by its owner. It can never roll back: an option that was left in its
  * configuration would discard its successor's entries at a reboot.

@@ -87,6 +87,8 @@ interface TrackedView {
  *    One that the store refuses is retried beside the others. If the archive already has the same content, that copy is
  *    downloaded and verified instead, and replaced only if it is damaged.
  * 3. `addTo()` names them in the next restore point. A crash before that is stored leaves the previous ones in effect.
+ *
+ * An upload that hangs while nothing else is shipped keeps its file's disk space until its last attempt has failed.
  */
 export class SnapshotUploader {
   readonly #config: SnapshotUploaderConfig
