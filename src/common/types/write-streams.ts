@@ -202,8 +202,8 @@ interface RecordOptions<Chunk, Converted, Data = Chunk & Converted> {
    * notices that the function reads the clock. A string must be ISO 8601, and counts as UTC unless it has an offset.
    *
    * An unknown record that is no newer than a deleted one is `WAL_TRUNCATED`, which fails the stream or goes to
-   * `onInvalid`. A log that starts above index 1 counts as one that has deleted entries. After a JetStream log has changed
-   * its writer, it can also refuse records up to the time of the oldest remaining entry that is newer than all deleted ones.
+   * `onInvalid`. A log that starts above index 1 counts as one that has deleted entries. So keep entries for longer than a
+   * record can be late. On JetStream, add the longest gap between two records, which a new writer can refuse too.
    *
    * Once a stream has used this option, every stream with `uniqueBy` needs it. Entries from before that count as
    * records of the time when they were stored.
