@@ -1,4 +1,5 @@
-import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { basename } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { jetstreamManager, type StreamConfig } from '@nats-io/jetstream'
 import type { NatsConnection } from '@nats-io/transport-node'
@@ -13,9 +14,10 @@ import { openFollower, openWriter, startServer } from '../helpers/jetstream/logs
 import { NatsServer } from '../helpers/jetstream/server.js'
 import { fromRoot } from '../helpers/project.js'
 import { spawnSync } from '../helpers/sync-process.js'
+import { rebuildAmounts } from './start-mark.js'
 
 /**
- * The settings and messages of a log's JetStream stream and both buckets, as a release stores them. Never regenerate
+ * The settings and messages of a log's JetStream stream and its buckets, as a release stores them. Never regenerate
  * them: for another layout, add a folder with WALRUS_GOLDEN=write.
  */
 const LOGS = [
@@ -36,7 +38,6 @@ const LOGS = [
 ]
 type GoldenLog = (typeof LOGS)[number]
 
-const STREAMS = ['WAL_golden', 'KV_WALC_golden', 'KV_WALS_golden']
 /** Splits a batch and a snapshot of a few kilobytes into several messages. */
 const SERVER = { maxPayload: '4KB' }
 const LARGE = ['x', 'y', 'z'].map(letter => letter.repeat(1500))
@@ -119,13 +120,14 @@ async function writeIfNew({ folder, write }: { folder: string; write(server: Nat
   await write(server)
   const connection = await server.connect()
   mkdirSync(folder)
-  for (const stream of STREAMS) await save(connection, folder, stream)
+  const { streams } = await jetstreamManager(connection)
+  for await (const stream of streams.names()) await save(connection, folder, stream)
   await server.remove()
 }
 
 async function startWith({ folder }: { folder: string }): Promise<NatsConnection> {
   const { nc } = await startServer(SERVER)
-  for (const stream of STREAMS) await load(nc, folder, stream)
+  for (const file of readdirSync(folder)) await load(nc, folder, basename(file, '.json'))
   return nc
 }
 
@@ -208,5 +210,27 @@ describe('a log in JetStream with the ids and times of release 0.3', () => {
     await store('2021')
     expect(await wal.replay().toArray()).toMatchObject([{ data: '2020' }, { data: '2021' }])
     expect(await queryView(wal)).toEqual(['2000', '2020', '2021'])
+  })
+})
+
+describe('a log in JetStream in which release 0.3 has recorded the start of a read model', () => {
+  const golden = {
+    folder: fromRoot('test', 'golden', 'format-0.3-jetstream-start'),
+    write: (server: NatsServer) => expect(runWriter('write-start-jetstream.mjs', server).status).toBe(0),
+  }
+  beforeAll(() => writeIfNew(golden))
+
+  it('rebuilds the lost read model while the log has its first entry', async () => {
+    const wal = await openWriter(await startWith(golden), 'golden', { takeOver: true })
+    expect(await rebuildAmounts(wal)).toBe(3 + 4 + 5)
+  })
+
+  it('refuses a rebuild without that entry until deleteConsumer()', async () => {
+    const wal = await openWriter(await startWith(golden), 'golden', { takeOver: true })
+    await wal.truncateBefore(4)
+    await expect(rebuildAmounts(wal)).rejects.toMatchObject({ code: 'WAL_TRUNCATED' })
+
+    await wal.deleteConsumer('amounts')
+    expect(await rebuildAmounts(wal)).toBe(4 + 5)
   })
 })
