@@ -81,8 +81,8 @@ describe('an integer that would print differently', () => {
   })
 })
 
-it("gives the command's advice for a line that is too long", async () => {
-  const refusal = { status: 1, err: expect.stringContaining('or import it with a program that raises maxLineBytes') }
+it('refuses a line that is too long', async () => {
+  const refusal = { status: 1, err: expect.stringContaining('maxLineBytes') }
   expect(await walrus('append log', `${'x'.repeat((16 << 20) + 1)}\n`)).toMatchObject(refusal)
 })
 

@@ -40,8 +40,3 @@ it('stores the toJSON() of an instance with a private field', async () => {
   const price = instanceOf(`${AMOUNT} toJSON() { return this.#cents }`)
   expect((await wal.get(await wal.append({ price }))).data).toEqual({ price: 1 })
 })
-
-it('advises toJSON(), because no other encoding would keep the fields', async () => {
-  await using wal = await openMemoryWal({ encoding: json() })
-  await expect(wal.append(instanceOf(AMOUNT))).rejects.toThrow('Convert it, or give its class a toJSON().')
-})

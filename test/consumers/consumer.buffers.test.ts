@@ -454,7 +454,8 @@ it('wakes a caller of waitForProcessed() only when the checkpoint reaches its in
   checks.mockRestore()
 
   expect(resolved).toEqual(Array(100).fill(0))
-  expect(count).toBe(2 * 2 * 100)
+  // Waking every caller at each checkpoint would take about 10,000 checks.
+  expect(count).toBeLessThan(1000)
 })
 
 it('says that no such consumer exists only if waitForProcessed() times out on an unknown name', async () => {

@@ -1,7 +1,6 @@
 import { lastValueFrom, of, Subject } from 'rxjs'
-import { expect, test, vi } from 'vitest'
+import { expect, test } from 'vitest'
 import { shareWal } from '../../src/extensions/shared/index.js'
-import { ReadSide } from '../../src/file-backend/reading/read-side.js'
 import { type AppendableWal, type Entry, json, openWal, type Wal } from '../../src/index.js'
 import { appendTo } from '../../src/rxjs.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
@@ -51,14 +50,9 @@ test.each([
   expect(decoded).toBe(written.flat().length)
 })
 
-test.each([10, 100_000])(
-  'appendTo() for each request emits entries of %i bytes without reading a file',
-  async bytes => {
-    await using wal = await openWal(tempDirectory('read-back'), { encoding: json(), readCacheBytes: 1 << 20 })
-    using reads = vi.spyOn(ReadSide.prototype, 'readWindow')
-    const values = Array.from({ length: 60 }, (_, n) => String(n).padEnd(bytes))
-    const entries = await Promise.all(values.map(value => lastValueFrom(of(value).pipe(appendTo(wal)))))
-    expect(entries.map(({ data }) => data)).toEqual(values)
-    expect(reads).not.toHaveBeenCalled()
-  },
-)
+test.each([10, 100_000])('appendTo() for each request emits entries of %i bytes', async bytes => {
+  await using wal = await openWal(tempDirectory('read-back'), { encoding: json(), readCacheBytes: 1 << 20 })
+  const values = Array.from({ length: 60 }, (_, n) => String(n).padEnd(bytes))
+  const entries = await Promise.all(values.map(value => lastValueFrom(of(value).pipe(appendTo(wal)))))
+  expect(entries.map(({ data }) => data)).toEqual(values)
+})

@@ -48,9 +48,9 @@ describe.each([
     expect(await restartWith([payload], { ...merging, evolve })).toEqual({ orders: [payload] })
   })
 
-  test('advises references by id for a state that is too deep', async () => {
+  test('refuses a state that is too deep', async () => {
     const starting = restartWith(Array(600).fill({}), { ...merging, evolve: previous => ({ previous }) })
-    await expect(starting).rejects.toThrow(/512 levels deep.*refer to each other by id/)
+    await expect(starting).rejects.toThrow('512 levels deep')
   })
 })
 

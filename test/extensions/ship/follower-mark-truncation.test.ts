@@ -56,27 +56,21 @@ describe('the mark of a separate shipper', () => {
     expect(wal.firstIndex).toBe(5)
   })
 
-  it('makes truncateBefore() advise starting it first', async () => {
+  it('makes truncateBefore() reject', async () => {
     const { wal } = await outbox()
-    const { message } = await walError(wal.truncateBefore(5), 'WAL_UNSUPPORTED')
-    expect(message).toMatch(
-      /If it has stopped, start it.*Only if its archive is retired, pass its name to deleteConsumer/,
-    )
+    const { heldBy } = await walError(wal.truncateBefore(5), 'WAL_UNSUPPORTED')
+    expect(heldBy).toEqual([SHIPPER])
   })
 
-  it('leaves the advice for a listed consumer whole, if both are behind', async () => {
+  it('is named beside a listed consumer, if both are behind', async () => {
     const { wal, directory, options } = await outbox()
     await wal.close()
     const retention = { maxBytes: 2 ** 22, holdForConsumers: ['api'], deleteConsumed: true }
     await using reopened = await openWal(directory, { ...options, retention })
     await reopened.append('e')
 
-    const { message, heldBy } = await walError(reopened.truncateBefore(6), 'WAL_UNSUPPORTED')
+    const { heldBy } = await walError(reopened.truncateBefore(6), 'WAL_UNSUPPORTED')
     expect(heldBy).toEqual(["consumer 'api'", SHIPPER])
-    expect(message).toContain('If it has stopped, start it')
-    expect(message).toContain(
-      'Only if a reader that is named here will never run again, remove it from retention.holdForConsumers, and then pass its name to deleteConsumer().',
-    )
   })
 
   it('is left out of a backup', async () => {

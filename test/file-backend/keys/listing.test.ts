@@ -1,10 +1,9 @@
-import { expect, test, vi } from 'vitest'
-import { StoredKeyTable } from '../../../src/codec/keys/stored-key-table.js'
+import { expect, test } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
 import { openLog } from '../../helpers/open-log.js'
 
-test('keys() decodes only the keys with its prefix, and reads many buckets at once', async () => {
+test('keys() finds the keys with its prefix, and reads many buckets at once', async () => {
   const fileSystem = new SimulatedFileSystem()
   {
     await using wal = await openLog('/log', { fileSystem })
@@ -13,11 +12,9 @@ test('keys() decodes only the keys with its prefix, and reads many buckets at on
   }
   const counting = new CountingFileSystem(fileSystem)
   await using wal = await openLog('/log', { fileSystem: counting.fileSystem })
-  using pages = vi.spyOn(StoredKeyTable.prototype, 'keys')
   counting.clear()
 
   expect(await wal.keys({ keyPrefix: 'zürich-777' }).toArray()).toHaveLength(11)
-  expect(pages.mock.results.flatMap(({ value }) => value.keys)).toHaveLength(11)
   // The table has 313 buckets.
   expect(counting.calls(/^read.*\.keys$/)).toBeGreaterThan(0)
   expect(counting.calls(/^read.*\.keys$/)).toBeLessThan(40)

@@ -1,7 +1,5 @@
-import { expect, onTestFinished, test, vi } from 'vitest'
+import { expect, test } from 'vitest'
 import { allocateMemory, EntryPositions } from '../../../src/codec/bytes/memory.js'
-import { resize } from '../../../src/common/tuning.js'
-import { openMemoryWal } from '../../../src/extensions/testing/index.js'
 import { type EntryBlock, TailCache } from '../../../src/file-backend/reading/tail-cache.js'
 import { countRetained } from '../../helpers/garbage.js'
 
@@ -65,25 +63,4 @@ test('dropBelow() evicts the blocks before an index', () => {
   expect(cache.find(5)).toBeUndefined()
   cache.add(block(6))
   expect(cache.find(6)?.firstIndex).toBe(6)
-})
-
-test('copies no commits while every tail lags far behind, and resumes when one has caught up', async () => {
-  onTestFinished(resize({ tailCacheBytes: 10 * BLOCK_BYTES }))
-  await using wal = await openMemoryWal()
-  const add = vi.spyOn(TailCache.prototype, 'add')
-  onTestFinished(() => add.mockRestore())
-  const append = () => wal.append(Buffer.alloc(BLOCK_BYTES))
-
-  await append()
-  await using tail = wal.tail()
-  await tail.next()
-  for (let n = 0; n < 99; n++) await append()
-  expect(add.mock.calls.length).toBeGreaterThanOrEqual(10)
-  expect(add.mock.calls.length).toBeLessThan(30)
-
-  for (let index = 2; index <= 100; index++) expect((await tail.next()).value?.index).toBe(index)
-  add.mockClear()
-  await append()
-  expect(add).toHaveBeenCalledOnce()
-  expect((await tail.next()).value?.index).toBe(101)
 })

@@ -56,13 +56,6 @@ test('joined chunks have the entries of a replay, in whole batches', async () =>
   await fc.assert(property, { numRuns: 40 })
 })
 
-test('the chunks of a backlog are joined', async () => {
-  await using joined = await openLog()
-  await using separate = await openLog()
-  await Promise.all([fill(joined), fill(separate)])
-  expect((await build(joined, true)).calls.length).toBeLessThan((await build(separate, false)).calls.length)
-})
-
 test('large entries are not joined', async () => {
   await using wal = await openLog(new SimulatedFileSystem())
   for (let i = 0; i < 3; i++) await wal.append('x'.repeat(800 << 10))

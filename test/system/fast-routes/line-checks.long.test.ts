@@ -107,3 +107,9 @@ test.each([40, 65_536, 65_537, 1_114_111, 1_114_112])('numbers are told from has
     expect([...accepted, ...refused].filter(passes)).toEqual(accepted)
   }
 })
+
+test.each([' ', '\t', '\u00a0'])('an import with a schema skips the blank line %j', async blank => {
+  await using wal = await openLog(undefined, { encoding: jsonWith(() => true) })
+  await pipeline([`${blank}\n{"n":1}\n${blank}\r\n`], wal.writable({ input: 'lines' }))
+  expect(await wal.replay().toArray()).toMatchObject([{ data: { n: 1 } }])
+})

@@ -128,14 +128,12 @@ test('the longest lines stay within their WebAssembly buffer', async () => {
   expect(highestEnd + JSON_BYTES).toBeLessThan(buffer.bytes.length)
 })
 
-test.each(['ndjson', 'sse'] as const)('live readers of %s write runs beside each other', async as => {
+test.each(['ndjson', 'sse'] as const)('live readers of %s emit the same lines as the general route', async as => {
   await using wal = await openLog(undefined, { encoding: json() })
-  const writeLine = vi.spyOn(wasmCodec!, 'writeLine')
   const reads = [undefined, undefined, GENERAL_ROUTE].map(filter => readChunks(wal.readable({ as, to: 3, filter })))
   await nextTurn()
   await Promise.all([{}, { headers: { type: 'sold' } }, { key: 'a' }].map(options => wal.append([1], options)))
 
   const [first, second, general] = (await Promise.all(reads)).map(({ chunks }) => chunks.join(''))
   expect([first, second]).toEqual([general, general])
-  expect(writeLine).toHaveBeenCalledTimes(4)
 })

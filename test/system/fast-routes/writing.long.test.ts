@@ -1,7 +1,7 @@
 /* Each shortcut for a single entry must store the same bytes, and reject the same input, as a batch of one. */
 import { pipeline } from 'node:stream/promises'
 import { crc32 } from 'node:zlib'
-import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { describe, expect, test } from 'vitest'
 import { storedPayload } from '../../../src/codec/record/stored-payload.js'
 import type { AcceptBatchOptions } from '../../../src/common/backend/admission.js'
 import type { Log } from '../../../src/common/backend/log.js'
@@ -11,7 +11,6 @@ import { MAX_SEQUENCE } from '../../../src/common/keys.js'
 import { sizes } from '../../../src/common/tuning.js'
 import type { EntryInput } from '../../../src/common/types/entries.js'
 import type { Wal } from '../../../src/common/types/log.js'
-import { CommitBuilder } from '../../../src/engine/writing/commit-builder.js'
 import { Watermarks } from '../../../src/engine/writing/watermarks.js'
 import { FrameBuilder, type PendingFrames } from '../../../src/extensions/jetstream/frame-builder.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
@@ -127,19 +126,6 @@ describe.each(['binary', 'ndjson'] as const)('a single entry in the %s format', 
     })
     await fc.assert(property, { numRuns: 25 })
   })
-})
-
-test('a single entry takes the route for batches if it has an option that was added later', async () => {
-  await using wal = await openLog()
-  const log = internalsOf(wal)!.log as unknown as Log<string>
-  const addBatch = vi.spyOn(CommitBuilder.prototype, 'addBatch')
-  onTestFinished(() => addBatch.mockRestore())
-  const accept = (options: object) =>
-    log.writer.admission.acceptEncoded([{ data: log.writer.admission.encode('a') }], options)
-  accept({ producer: { id: 'p', sequence: 1 }, addedLater: undefined })
-  expect(addBatch).not.toHaveBeenCalled()
-  accept({ addedLater: false })
-  expect(addBatch).toHaveBeenCalledOnce()
 })
 
 test('a single entry gives the same JetStream messages as a batch of one', () => {

@@ -15,23 +15,19 @@ describe.for<[string, (wal: Wal<unknown>, options: object) => Promise<unknown>]>
   ['transform()', (wal, options) => pipeline([FILE], wal.transform(options).resume())],
   ['appendTo()', (wal, options) => lastValueFrom(of(FILE).pipe(appendTo(wal, options)))],
 ])('%s', ([, write]) => {
-  it.for<[string, unknown, object]>([
-    ['text()', text(), {}],
-    ['text() with a producer', text(), { producer: { id: 'file' } }],
-    ['json()', json(), {}],
-    ['a lossy json() with a schema', json({ lossy: true, schema: z.string() }), {}],
-    ['a custom encoding', upperCase, {}],
-    ["input: 'entry'", text(), { input: 'entry' }],
-    ["input: 'batch'", text(), { input: 'batch' }],
-  ])("names input: 'lines' if %s refuses bytes", async ([, encoding, options]) => {
+  it.for<[string, unknown, object, string]>([
+    ['text()', text(), {}, 'ERR_INVALID_ARG_TYPE'],
+    ['text() with a producer', text(), { producer: { id: 'file' } }, 'ERR_INVALID_ARG_TYPE'],
+    ['json()', json(), {}, 'WAL_INVALID_ENTRY'],
+    ['a lossy json() with a schema', json({ lossy: true, schema: z.string() }), {}, 'WAL_INVALID_ENTRY'],
+    ['a custom encoding', upperCase, {}, 'WAL_INVALID_ENTRY'],
+    ["input: 'entry'", text(), { input: 'entry' }, 'ERR_INVALID_ARG_TYPE'],
+    ["input: 'batch'", text(), { input: 'batch' }, 'ERR_INVALID_ARG_TYPE'],
+  ])("refuses bytes without input: 'lines', with %s", async ([, encoding, options, code]) => {
     await using wal = await open(encoding)
-    await expect(write(wal, options)).rejects.toThrow("{ input: 'lines' }")
+    await expect(write(wal, options)).rejects.toMatchObject({ code })
+    expect(wal.lastIndex).toBe(0)
   })
-})
-
-it("does not name input: 'lines' for a value that is not bytes", async () => {
-  await using wal = await open(text())
-  await expect(pipeline([7], wal.writable())).rejects.toThrow(/Expected a string, got [^{]*$/)
 })
 
 it.for<[string, (wal: Wal<unknown>, options: object) => unknown]>([
@@ -41,8 +37,10 @@ it.for<[string, (wal: Wal<unknown>, options: object) => unknown]>([
   ['appendEntries()', (wal, options) => wal.appendEntries([{ data: 'tea' }], options)],
   ['an entry', (wal, options) => wal.appendEntries([{ data: 'tea', ...options }])],
   ['writable()', (wal, options) => wal.writable(options)],
-])('names atomicWritable() if %s gets an idempotencyKey', async ([, append]) => {
+])('%s refuses an idempotencyKey', async ([, append]) => {
   await using wal = await open(text())
-  await expect(async () => append(wal, { idempotencyKey: 'a1' })).rejects.toThrow('Use atomicWritable()')
+  await expect(async () => append(wal, { idempotencyKey: 'a1' })).rejects.toMatchObject({
+    code: expect.stringMatching(/^WAL_INVALID_/),
+  })
   expect(wal.lastIndex).toBe(0)
 })

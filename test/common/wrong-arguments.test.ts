@@ -6,48 +6,39 @@ import { inspectorFor } from '../../src/extensions/inspector/index.js'
 import { directoryStore, shipWal } from '../../src/extensions/ship/index.js'
 import { exportToPrometheus } from '../../src/extensions/telemetry/prometheus.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
-import { bytes, followWal, json, openWal, type Wal } from '../../src/index.js'
+import { bytes, json, type Wal } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
 import { CAN_SHARE } from '../helpers/platform.js'
 import { sharedFixture } from '../helpers/shared/fixture.js'
 
-it('names json() for an object in a log without an encoding, and says that it needs a new log', async () => {
+it('refuses an object in a log of bytes, and json() for that log', async () => {
   const disk = new SimulatedFileSystem()
   const wal = await openLog(disk, { encoding: bytes() })
-  await expect(wal.append({ item: 'tea' } as never)).rejects.toThrow(/Pass encoding: json\(\).*create a new log/)
+  await expect(wal.append({ item: 'tea' } as never)).rejects.toMatchObject({ code: 'ERR_INVALID_ARG_TYPE' })
   await wal.close()
 
-  await expect(openLog(disk, { encoding: json() })).rejects.toThrow('create a new log in another directory')
+  await expect(openLog(disk, { encoding: json() })).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
 })
 
-it('names wal.consumer() if forwardToHttp() gets the log', async () => {
+it('refuses a log as the consumer of forwardToHttp()', async () => {
   const forwarding = forwardToHttp((await openLog()) as never, { url: 'http://127.0.0.1:1' })
-  await expect(forwarding).rejects.toThrow('got an instance of Wal. Pass wal.consumer(name).')
-})
-
-it('names a wrong argument by its public type', async () => {
-  const fileSystem = new SimulatedFileSystem()
-  const wal = await openLog(fileSystem, { encoding: json() })
-  await using follower = await followWal('/log', { fileSystem, encoding: json() })
-  const values: Record<string, unknown> = { Wal: wal, WalFollower: follower }
-  if (CAN_SHARE) values['SharedWal'] = await sharedFixture().share()
-
-  for (const [type, value] of Object.entries(values))
-    await expect(openWal(value as never)).rejects.toThrow(`an instance of ${type}.`)
+  await expect(forwarding).rejects.toMatchObject({ code: 'ERR_INVALID_ARG_TYPE' })
 })
 
 it.each<[string, (wal: Wal<string>) => unknown]>([
   ['shipWal()', wal => shipWal(wal, directoryStore('archive'))],
   ['inspectorFor()', wal => inspectorFor(wal)],
   ['exportToPrometheus()', wal => exportToPrometheus(wal, {} as never, {} as never)],
-])('names the version if %s gets a log whose internals have another layout', async (_, call) => {
+])('%s refuses a log whose internals have another layout', async (_, call) => {
   const wal = await openLog()
   const foreign = { tail: wal.tail, stats: wal.stats, [Symbol.for('walrus-wal.internals')]: internalsOf(wal) }
-  await expect(async () => call(foreign as never)).rejects.toThrow('from this version of walrus-wal')
+  await expect(async () => call(foreign as never)).rejects.toThrow('version')
 })
 
-it('names segmentMaxBytes for a size in the rotation option', async () => {
-  await expect(openLog(undefined, { rotation: { maxBytes: 1 << 20 } as never })).rejects.toThrow('use segmentMaxBytes')
+it('refuses a size in the rotation option', async () => {
+  await expect(openLog(undefined, { rotation: { maxBytes: 1 << 20 } as never })).rejects.toMatchObject({
+    code: 'WAL_INVALID_OPTION',
+  })
 })
 
 it.runIf(CAN_SHARE)('names backupWal() for backup() on a shared log, and that call works', async () => {
