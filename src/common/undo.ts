@@ -25,6 +25,9 @@ interface UndoingView {
  *
  * No view stores where it has started. But a log that has deleted entries takes no new records with `newestBy`, so a view
  * that starts late meets such a correction in its first run, while it still has the option `from`.
+ *
+ * A view still subtracts a record that it has never counted if it has skipped that record in a gap of a repair, if its position
+ * was set by hand, or if it is built while compact() has erased only the first versions of a deleted key.
  */
 export function assertCanUndo({ call, hasUndo, from, firstIndex }: UndoingView, correction: EntryMetadata): void {
   const { index, replacesIndex } = correction

@@ -63,6 +63,7 @@ export class ViewCheckpoint<T> implements ViewHold {
     // A log that has failed has a reason of its own, and the checkpoint may belong to the next writer.
     if (!isWorking(log)) return
     // A new view needs a checkpoint to store its failure. On a trimmed log, that would make the view look lost.
+    // If it has none, `walrus-wal info` does not see its failure once the log is closed.
     if (failure?.index !== undefined && history.hasFirstEntry) void bestEffort(this.#state.ensureCheckpoint())
     await failures.setViewFailure(failure)
   }

@@ -42,7 +42,10 @@ export class CheckpointLoader {
 
   // ---- a file in a `directory`
 
-  /** Reads a file that another process may have used since close(). What this one could not store is kept. */
+  /**
+   * Reads a file that another process may have used since close(). What this one could not store is kept.
+   * The consumer then continues from its position in memory, which can override a seek by that process.
+   */
   takeBack(): void {
     if (this.#hasOwnProgress) return
     const { current, failure } = this.#checkpoint

@@ -148,6 +148,7 @@ export class LastSave<T, State> {
   }
 
   #save(latest: StateAt<State>): Promise<void> {
+    // A truncateAfter() right after an unsubscribe can cause two needless warnings: one here, and one at the next load.
     return this.#config.storage.saveLast(latest, this.#saves.saving).catch(error => this.#warn(error))
   }
 

@@ -40,6 +40,8 @@ export class RebuildCheck<T, State> {
     const remaining = { snapshotIndex, holdIndex }
     if (!hasLostState(remaining)) return
     const { firstIndex } = log
+    // A compact() that is running can erase entries after this check, and the view is then rebuilt with lower totals.
+    // Awaiting the view's first state before compact() prevents that.
     const lastErasedIndex = await findLastErased(log, snapshotIndex === undefined ? firstIndex : snapshotIndex + 1)
     if (!canRebuildView({ firstIndex, epochs: history.epochs, lastErasedIndex }, remaining))
       throw this.#erasedError(lastErasedIndex, snapshotIndex)
@@ -58,7 +60,10 @@ export class RebuildCheck<T, State> {
     )
   }
 
-  /** Each may be this view under an earlier name. */
+  /**
+   * Each may be this view under an earlier name.
+   * A log without `retention` lists no views, so a renamed view passes for a new one there.
+   */
   #unlistedViews(): string[] {
     const { log, consumers } = internalsOf(this.#wal)!
     if (!log.hasRetention) return []

@@ -7,6 +7,9 @@ import { systemClock } from '../../util/clock.js'
 /**
  * Throws if readers would not get a record of the batch back. `firstIndex` is the lowest index that it can get.
  * `condition` is that of the whole batch.
+ *
+ * The metadata is a prediction: the index can be too low, and the term is 0 unless one is given. Without `expectedVersion`,
+ * the `upcast` must accept either version 1, or a version as high as the index.
  */
 export function tryUpcasts(
   payloads: readonly Uint8Array[],

@@ -522,7 +522,10 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     }
   }
 
-  /** A write that fits into the old segment does not wait for a new one, so it passes the place of the due rotation. */
+  /**
+   * A write that fits into the old segment does not wait for a new one, so it passes the place of the due rotation.
+   * The segment then has entries with several values of `rotateBy`. A crash during that write loses this warning.
+   */
   #warnIfRotationMissed(): void {
     const due = this.#dueRotation
     if (due === undefined || due.hasWarned) return

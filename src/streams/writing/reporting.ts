@@ -50,6 +50,8 @@ export function withReport<Options, Stream extends Writable>(Base: new (options:
         // After a tail truncation, other entries can commit at the indexes of this chunk.
         const failure = error ?? ((this.errored as WalError | null)?.lost === 'after' ? this.errored : undefined)
         // A failure must not overtake earlier callbacks, or a sender that matches answers by their order would mix them up.
+        // If the stream is aborted in the tick in which an invalid record was written, later callbacks can still run
+        // first. Each has its own outcome.
         const commit = failure ? this.#awaitedCommit : this.#appender.committed()
         if (commit === undefined) return callback(failure)
         this.#awaitedCommit = commit

@@ -80,7 +80,12 @@ export function commonHistory(
   return { epoch, lastIndex }
 }
 
-/** Plans the state of `point`, optionally with an earlier first index. */
+/**
+ * Plans the state of `point`, optionally with an earlier first index.
+ *
+ * If the log has resumed from a disk snapshot, and the archive has then lost an object, the plan can lack entries that only
+ * the original log had erased. verifyArchive() finds that.
+ */
 export async function planRestore(archive: Archive, point: RestorePoint, firstIndex = point.firstIndex): Promise<Plan> {
   const plan = buildPlan(point, firstIndex, await archive.extents(point.base, point.sequence))
   if (plan.missing.length === 0) return plan

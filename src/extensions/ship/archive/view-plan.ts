@@ -88,7 +88,15 @@ async function extendTo(archive: Archive, plan: Plan, firstIndex: number): Promi
   return extended.missing.length === 0 ? extended : undefined
 }
 
-/** Whether the plan has every entry that the view may have counted after `snapshot`, or since the log began. */
+/**
+ * Whether the plan has every entry that the view may have counted after `snapshot`, or since the log began.
+ *
+ * It errs in both directions:
+ * - A restored view can count erased entries if a compact() has rejected, if the view was added after the erasure and its
+ *   snapshot is not uploaded yet, or after a restore by an index that is older than both a promotion and the pruned window.
+ * - A view is reported as lost if its newest snapshot was damaged after compact(), and an intact one can be reported after the
+ *   promotion of a compacted log. If such a view starts, its next uploaded snapshot clears the report.
+ */
 function canReplay(plan: Plan, snapshot: SnapshotRef | undefined, hasSaved: boolean): boolean {
   const { point, segments, firstIndex, lastIndex, missing } = plan
   const snapshotIndex = snapshot?.position.index

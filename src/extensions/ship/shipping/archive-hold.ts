@@ -134,6 +134,8 @@ export class ArchiveHold {
     return this.#hasResumed ? this.#config.shippedIndex() : (this.#checkpoint?.index() ?? 0)
   }
 
+  // A first shipWal() that has failed on a failing disk can leave a checkpoint that counts here. The next one can then start
+  // before it has checked who owns the archive. flush() shows whether it has another owner.
   #findsCheckpoint(): boolean {
     const { wal, archive } = this.#config
     try {

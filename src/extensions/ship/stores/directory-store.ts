@@ -47,6 +47,7 @@ class DirectoryStore implements ArchiveStore {
       await this.#makeDirectory(dirname(path))
       if ((await fs.stat(path)) !== undefined) {
         // The caller may be retrying its own request, which failed before the name was durable.
+        // The name is not created again, so this sync proves nothing if that request failed in its fsync.
         await syncDirectory(fs, dirname(path))
         return 'exists'
       }
