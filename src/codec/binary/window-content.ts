@@ -50,7 +50,7 @@ export class WindowContent {
     const start = this.#runStart
     const isInRun = from >= start && to <= start + this.#run.length
     if (isInRun && to - from <= MAX_SLICED_KEY) return this.#run.slice(from - start, to - start)
-    return decodeKey(this.window.bytes, from, to)
+    return this.window.bytes.toString('latin1', from, to)
   }
 }
 
@@ -58,26 +58,4 @@ function isAscii(words: Int32Array, from: number, to: number): boolean {
   let bits = from === to ? 0 : words[from >> 2]! >> (8 * (from & 3))
   for (let word = (from >> 2) + 1; word < (to + 3) >> 2; word++) bits |= words[word]!
   return (bits & 0x80808080) === 0
-}
-
-let lastKey = ''
-
-/** Consecutive entries of one key share a string, because comparing costs far less than decoding. */
-function decodeKey(bytes: Buffer, from: number, to: number): string {
-  let isSame = lastKey.length === to - from
-  for (let at = to - 1; isSame && at >= from; at--) isSame = bytes[at] === lastKey.charCodeAt(at - from)
-  if (!isSame) lastKey = to - from > MAX_SHORT_KEY ? bytes.toString('latin1', from, to) : shortText(bytes, from, to)
-  return lastKey
-}
-
-/** Up to this length, fromCharCode() is clearly faster than a call into Node.js: three times for five characters. */
-const MAX_SHORT_KEY = 16
-/** A reusable array of each length. */
-const charCodes: number[][] = []
-
-function shortText(bytes: Buffer, from: number, to: number): string {
-  charCodes[to - from] ??= Array.from({ length: to - from }, () => 0)
-  const codes = charCodes[to - from]!
-  for (let i = 0; i < codes.length; i++) codes[i] = bytes[from + i]!
-  return String.fromCharCode(...codes)
 }
