@@ -93,10 +93,10 @@ export function createSelector<T>(encoding: Encoding<never, T>, options: CursorO
   return new EntrySelector({ filter, filterMetadata, keyPrefix, copy, decode, withErased } as SelectorConfig<T>)
 }
 
-/** Whether the reader gets the stored bytes themselves, and so needs a copy of those that are in a cache. */
+/** Whether the reader or its filter gets the stored bytes themselves, and so needs a copy of those that are in a cache. */
 export function exposesPayloads<T>(encoding: Encoding<never, T>, options: CursorOptions<T>): boolean {
-  const { copy, decode, readOnly } = options
-  return !copy && !readOnly && decode === undefined && createDecoder(encoding) === undefined
+  const { copy, readOnly } = options
+  return !copy && !readOnly && createDecoder(encoding) === undefined
 }
 
 function decoderFor<T>(encoding: Encoding<never, T>, options: CursorOptions<T>): Decoder<unknown> | undefined {

@@ -45,7 +45,7 @@ describe.each(['binary', 'ndjson'] as const)('a copied payload, %s', format => {
 })
 
 describe('a shared payload', () => {
-  /** Returns a tail and its first entry, which is a view of the tail cache. */
+  /** Returns a tail and its first entry, which came from the tail cache. */
   async function tailFromCache() {
     await open('binary', 5)
     const tail = wal.tail({ from: 'end' })
@@ -65,11 +65,17 @@ describe('a shared payload', () => {
     await tail.return?.()
   })
 
-  // get() clears a modified cache, so this reader must be the first to come.
-  it('that one reader modifies is still correct for the next new reader', async () => {
-    const { tail, entry } = await tailFromCache()
-    entry.data.fill(0x78)
-    expect((await all(wal.tail({ from: 6 }), 3)).map(({ data }) => String(data))).toEqual(['six', 'seven', 'eight'])
+  it('that the filter of an NDJSON stream modifies is still correct for other readers', async () => {
+    await open('binary', 0)
+    const tail = wal.tail()
+    const waiting = tail.next()
+    await wal.append('one')
+    await waiting
+    await wal.append('two')
+
+    const filter = ({ data }: Entry<Buffer>) => data.fill(0x78).length > 0
+    await wal.readable({ as: 'ndjson', from: 2, live: false, filter }).toArray()
+    expect(String((await tail.next()).value?.data)).toBe('two')
     await tail.return?.()
   })
 
