@@ -75,7 +75,7 @@ export const defaultSizes = {
   maxTailCacheBlocks: 4096,
   /** Unit in which the entry cache allocates and evicts. Entries larger than a quarter of it are not cached. */
   cachePageBytes: 64 * KIB,
-  /** Reusable buffer for point reads. Larger reads allocate. */
+  /** Reusable buffer for blocking point reads without WebAssembly. Larger reads allocate. */
   scratchBytes: 8 * KIB,
   /** Uncached `getSync()` calls for consecutive indexes after which the log reads ahead. */
   readAheadAfter: 32,
@@ -85,8 +85,6 @@ export const defaultSizes = {
   coalesceGapBytes: 16 * KIB,
   /** Maximum size of a coalesced read. */
   coalesceMaxBytes: 256 * KIB,
-  /** Scratch buffers kept for reuse. */
-  maxScratches: 64,
   /** A key prefix is read by index if at most one in this many entries has it. Otherwise a scan is cheaper. */
   entriesPerPrefixMatch: 16,
   /** Distance between the offsets of an in-memory sparse index. */

@@ -57,7 +57,7 @@ export class FileCursor<T> extends BaseCursor<T> {
   #block: EntryBlock | undefined
   /** The last index of `#block` that belongs to the log. Truncated entries remain in the file and may follow it. */
   #lastUsable = 0
-  /** Set after the first chunk or wait. Until then, entries from the tail cache are verified again. */
+  /** Set after the first chunk. */
   #hasStarted = false
   /** What is left of `options.limit`. */
   #wanted = this.options.limit ?? Infinity
@@ -91,7 +91,6 @@ export class FileCursor<T> extends BaseCursor<T> {
   }
 
   protected override watch(): () => void {
-    this.#hasStarted = true
     return this.#side.onceChanged(this.wake, this.options.isPatient)
   }
 
@@ -332,7 +331,7 @@ export class FileCursor<T> extends BaseCursor<T> {
   }
 
   #loadFromTailCache(index: number): boolean {
-    const cached = this.#side.findCached(index, !this.#hasStarted, this.range.chunkLimit)
+    const cached = this.#side.tailCache.find(index)
     if (cached === undefined) return false
     // Only #readBlock() can check stubs.
     if (this.#erasureCheck !== undefined && this.#hasStubs(cached)) return false

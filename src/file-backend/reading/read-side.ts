@@ -14,7 +14,7 @@ import { markUntransferable, ownCopy } from '../../engine/reading/own-data.js'
 import { isMissing } from '../../file-system/errno.js'
 import { InlineIo } from '../../file-system/inline-io.js'
 import { ioError } from '../../file-system/io-error.js'
-import { readFully, readFullySync } from '../../file-system/transfer.js'
+import { readFullySync } from '../../file-system/transfer.js'
 import { findGap, findSegment, type Segment } from '../../segments/model/segment.js'
 import { ScanFailure } from '../../segments/reading/scan.js'
 import { readWindow, readWindowSync, type WindowRequest } from '../../segments/reading/window.js'
@@ -27,7 +27,7 @@ import { corruptionAt, entryInGap, missingSegment, segmentDeleted, unreadable } 
 import { type EntryLocation, OffsetTables, skipEntries } from './offset-tables.js'
 import { SeekIndex } from './seek-index.js'
 import { SegmentFiles } from './segment-files.js'
-import { type EntryBlock, lastIndexOf, TailCache } from './tail-cache.js'
+import { TailCache } from './tail-cache.js'
 
 /** The log state that readers depend on. Implemented by the writer and by followers. */
 export interface ReadableState extends LogBounds {
@@ -93,7 +93,6 @@ export class ReadSide {
   /** The latest run of consecutive indexes that `viewSync()` has read from files, including what it has read ahead. */
   readonly #run = { first: 0, next: 0 }
   readonly #waiters = new Roster<() => void>()
-  readonly #scratches: Scratch[] = []
   /** The size of the read buffers of all cursors, including read-ahead. */
   windowBytes = 0
   /** See `ReadableLog.rewrites`. */
@@ -233,20 +232,17 @@ export class ReadSide {
     if (cached !== undefined) return cached
 
     const segment = this.segmentOf(index)
-    const scratch = this.#scratches.pop() ?? new Scratch()
     try {
       const location = await this.tables.find(segment, index)
-      const found = this.#tryEntry(segment, index, location, await this.#read(segment, location, scratch))
+      const found = this.#tryEntry(segment, index, location, await this.#read(segment, location))
       if (found !== undefined) return this.#withOwnData(found)
 
       // Either the offset was wrong or the entry is corrupt. A scan of the segment decides which.
       const exact = await this.tables.rebuild(segment, index)
-      return this.#withOwnData(this.#entryAtStart(segment, index, await this.#read(segment, exact, scratch)))
+      return this.#withOwnData(this.#entryAtStart(segment, index, await this.#read(segment, exact)))
     } catch (error) {
       if (await this.state.shouldRetryRead?.(error, segment, attempt)) return this.get(index, attempt + 1)
       throw this.state.corruption.note(this.toReadError(error, segment, index))
-    } finally {
-      if (this.#scratches.length < sizes.maxScratches) this.#scratches.push(scratch)
     }
   }
 
@@ -355,24 +351,17 @@ export class ReadSide {
 
   /** Omits entries that cannot be read. The caller retries them individually to get a precise error. */
   async #readCoalesced({ segment, requests, ...run }: CoalescedRead): Promise<(Entry<Buffer> | undefined)[]> {
-    const scratch = this.#scratches.pop() ?? new Scratch()
     try {
-      const window = await this.#read(segment, run, scratch)
+      const window = await this.#read(segment, run)
       const entries = requests.map(({ index, location }) => this.#tryEntry(segment, index, location, window))
       return entries.map(entry => entry && this.#withOwnData(entry))
     } catch {
       return []
-    } finally {
-      if (this.#scratches.length < sizes.maxScratches) this.#scratches.push(scratch)
     }
   }
 
-  async #read(segment: Segment, location: WindowRequest, scratch: Scratch): Promise<Window> {
-    const window = scratch.open(location)
-    await this.files.using(segment, async file => {
-      window.length = await readFully(file, window.bytes, window.length, window.start)
-    })
-    return window
+  #read(segment: Segment, location: WindowRequest): Promise<Window> {
+    return this.files.using(segment, file => readWindow(file, location))
   }
 
   getSync(index: number): Entry<Buffer> {
@@ -441,40 +430,12 @@ export class ReadSide {
     }
   }
 
-  /**
-   * Reads an entry from the tail cache. Live cursors receive views of that memory and could have modified it, so the
-   * checksum is verified and a mismatch clears the cache.
-   */
+  /** Reads an entry from the tail cache. A mismatch counts as a miss, so that only the file can be reported as corrupt. */
   #getCached(index: number): Entry<Buffer> | undefined {
     const block = this.tailCache.find(index)
     if (block === undefined) return undefined
     const slot = block.found.slots[index - block.firstIndex]!
-    const entry = isAttached(block) ? this.state.format.readEntry(block.window, slot & POSITION_MASK, index) : undefined
-    if (entry === undefined) this.tailCache.clear()
-    return entry
-  }
-
-  /**
-   * Returns the cached commit that contains `index`. For a new cursor, first verifies its entries up to `lastIndex`.
-   */
-  findCached(index: number, isNew: boolean, lastIndex: number): EntryBlock | undefined {
-    const block = this.tailCache.find(index)
-    if (block === undefined || !isNew) return block
-
-    if (this.#isIntact(block, index, lastIndex)) return block
-    this.tailCache.clear()
-    return undefined
-  }
-
-  #isIntact(block: EntryBlock, from: number, to: number): boolean {
-    if (!isAttached(block)) return false
-    const { window, found, firstIndex } = block
-    const last = Math.min(to, lastIndexOf(block))
-    for (let index = from; index <= last; index++) {
-      const position = found.slots[index - firstIndex]! & POSITION_MASK
-      if (!this.state.format.isIntact(window, position, index)) return false
-    }
-    return true
+    return this.state.format.readEntry(block.window, slot & POSITION_MASK, index)
   }
 
   segmentOf(index: number): Segment {
@@ -547,41 +508,16 @@ export class ReadSide {
   }
 }
 
-/** False if the block's memory was transferred to another thread. */
-function isAttached({ window }: EntryBlock): boolean {
-  return window.bytes.length >= window.length
-}
-
-/** The result is valid until the next synchronous read. */
-function readSync(file: File, location: WindowRequest): Window {
-  const window = syncScratch.open(location)
-  window.length = readFullySync(file, window.bytes, window.length, window.start)
-  return window
-}
-
-type MutableWindow = { -readonly [K in keyof Window]: Window[K] }
-
-/** A reusable read buffer. Allocating typed arrays costs more than reading an entry. */
-class Scratch {
-  readonly #memory: Memory
-  readonly #window: MutableWindow
-
-  constructor(memory: Memory = allocateMemory(sizes.scratchBytes)) {
-    this.#memory = memory
-    this.#window = { ...memory, start: 0, length: 0 }
-  }
-
-  /** Returns a window to read into, valid until the next call. */
-  open({ offset, length }: WindowRequest): MutableWindow {
-    if (length > this.#memory.bytes.length) return { ...allocateMemory(length), start: offset, length }
-    this.#window.start = offset
-    this.#window.length = length
-    return this.#window
-  }
-}
-
 /** Synchronous reads cannot overlap, so they share one buffer. WebAssembly memory saves a copy for the checksum. */
-const syncScratch = new Scratch(wasmCodec?.stage)
+const scratch = { ...(wasmCodec?.stage ?? allocateMemory(sizes.scratchBytes)), start: 0, length: 0 }
+
+/** The result is valid until the next synchronous read. Allocating typed arrays costs more than reading an entry. */
+function readSync(file: File, location: WindowRequest): Window {
+  if (location.length > scratch.bytes.length) return readWindowSync(file, location)
+  scratch.start = location.offset
+  scratch.length = readFullySync(file, scratch.bytes, location.length, location.offset)
+  return scratch
+}
 
 /** A requested index and its position (`at`) in the result. */
 interface RequestedEntry {

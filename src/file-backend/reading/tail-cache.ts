@@ -1,12 +1,8 @@
 import { allocateMemory, type EntryPositions, type ScanState, type Window, windowOf } from '../../codec/bytes/memory.js'
 import { sizes } from '../../common/tuning.js'
-import { markUntransferable } from '../../engine/reading/own-data.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { bisect } from '../../util/arrays.js'
 import type { PendingCommit } from '../writing/pending-commit.js'
-
-/** Evicting a block leaves an empty slot at the start of the array, because removing it would move all the others. */
-const MAX_EMPTY_SLOTS = 1024
 
 /** Verified entries in memory, from a segment file or the tail cache. */
 export interface EntryBlock {
@@ -32,14 +28,16 @@ export function lastIndexOf(block: EntryBlock): number {
   return block.firstIndex + block.found.count - 1
 }
 
-/** Keeps the latest commits in memory for live cursors. A cursor that lags beyond the cache reads from disk. */
+/**
+ * Keeps the latest commits in memory for live cursors. A cursor that lags beyond the cache reads from disk. Users get only
+ * copies of its bytes, so cursors need not verify them again.
+ */
 export class TailCache {
   /** Incremented by `clear()`. A read from an earlier generation may hold truncated or erased entries. */
   generation = 0
   readonly #maxBytes: number
-  #blocks: (EntryBlock | undefined)[] = []
-  /** The position of the oldest block. The slots before it are empty. */
-  #head = 0
+  /** Oldest first. */
+  #blocks: EntryBlock[] = []
   #bytes = 0
 
   constructor(maxBytes: number) {
@@ -54,7 +52,6 @@ export class TailCache {
     const found = offsets.compact()
     // The writer has just computed these checksums, so they need no verification.
     found.checkedIn = copy.bytes
-    markUntransferable(copy.bytes)
     return { window: windowOf(copy, start, length), found, firstIndex, isShared: true }
   }
 
@@ -67,47 +64,34 @@ export class TailCache {
 
     this.#blocks.push(block)
     this.#bytes += block.window.length
-    while (this.#isFull() && lastIndexOf(this.#blocks[this.#head]!) < awaited) this.#dropFirst()
-
-    if (this.#head > MAX_EMPTY_SLOTS) {
-      this.#blocks = this.#blocks.slice(this.#head)
-      this.#head = 0
-    }
+    while (this.#isFull() && lastIndexOf(this.#blocks[0]!) < awaited) this.#dropFirst()
   }
 
   /** Evicts blocks that end before `index`. */
   dropBelow(index: number): void {
-    while (this.#head < this.#blocks.length && lastIndexOf(this.#blocks[this.#head]!) < index) this.#dropFirst()
+    while (this.#blocks.length > 0 && lastIndexOf(this.#blocks[0]!) < index) this.#dropFirst()
   }
 
   #dropFirst(): void {
-    this.#bytes -= this.#blocks[this.#head]!.window.length
-    this.#blocks[this.#head] = undefined
-    this.#head++
+    this.#bytes -= this.#blocks.shift()!.window.length
   }
 
   /** The newest block is retained regardless of its size. */
   #isFull(): boolean {
-    const count = this.#blocks.length - this.#head
+    const count = this.#blocks.length
     return count > 1 && (this.#bytes > this.#maxBytes || count > sizes.maxTailCacheBlocks)
   }
 
   /** Returns the block that contains the entry. */
   find(index: number): EntryBlock | undefined {
     const blocks = this.#blocks
-    const head = this.#head
-    if (head >= blocks.length) return undefined
-
-    const isCached = index >= blocks[head]!.firstIndex && index <= lastIndexOf(blocks.at(-1)!)
-    if (!isCached) return undefined
-
-    return blocks[bisect(head, blocks.length, at => blocks[at]!.firstIndex > index) - 1]
+    const isCached = blocks.length > 0 && index >= blocks[0]!.firstIndex && index <= lastIndexOf(blocks.at(-1)!)
+    return isCached ? blocks[bisect(0, blocks.length, at => blocks[at]!.firstIndex > index) - 1] : undefined
   }
 
   clear(): void {
     this.generation++
     this.#blocks = []
-    this.#head = 0
     this.#bytes = 0
   }
 }
