@@ -3,7 +3,7 @@ import type { File } from '../../common/backend/file-system.js'
 import { findSegment, type Segment } from '../../segments/model/segment.js'
 import { findIntactRuns, type IntactRun } from '../../segments/reading/audit.js'
 import type { ScanFailure } from '../../segments/reading/scan.js'
-import { runWalkReusingBuffer } from '../../segments/reading/window.js'
+import { runWalk } from '../../segments/reading/window.js'
 import { withOverrides } from '../../util/overrides.js'
 import { unreadable } from './errors.js'
 import type { SegmentFiles } from './segment-files.js'
@@ -109,7 +109,7 @@ async function readIntactRuns(file: File, { format, follower }: LogState, segmen
   })
 
   const isWriter = follower === undefined
-  const runs = await runWalkReusingBuffer(withEioAsZeros, findIntactRuns(format, segment, isWriter))
+  const runs = await runWalk(withEioAsZeros, findIntactRuns(format, segment, isWriter))
   if (!hasUnreadableBytes) return runs
   // Those bytes may hide the link that reveals a stale block, so commits between two corrupt ranges are uncertain.
   return runs.filter(run => run.offset === contentStart || run.end === limit)

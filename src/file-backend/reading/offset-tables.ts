@@ -6,7 +6,7 @@ import { sizes } from '../../common/tuning.js'
 import { coarsen, isIndexed, readIndexSync, readSparseIndex, toSparseIndex } from '../../segments/catalog/index-file.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { offsetOf, ScanFailure, startScanAt, startSegmentScan, walkOffsets } from '../../segments/reading/scan.js'
-import { runWalkReusingBuffer, runWalkSync, type Walk, type WindowRequest } from '../../segments/reading/window.js'
+import { runWalk, runWalkSync, type Walk, type WindowRequest } from '../../segments/reading/window.js'
 import { LruMap } from '../../util/lru-map.js'
 import type { SegmentFiles } from './segment-files.js'
 
@@ -85,7 +85,7 @@ export class OffsetTables {
     const { files, format } = this.#config
     const table = new EntryPositions(1024)
     const walk = walkOffsets(format, segment, startSegmentScan(format, segment), table)
-    await files.using(segment, file => runWalkReusingBuffer(file, walk))
+    await files.using(segment, file => runWalk(file, walk))
     return toSparseIndex(segment, table, sizes.indexIntervalBytes)
   }
 
@@ -219,7 +219,7 @@ export class OffsetTables {
     let building = this.#building.get(segment)
     if (building === undefined) {
       building = this.#config.files
-        .using(segment, file => runWalkReusingBuffer(file, this.#scan(segment)))
+        .using(segment, file => runWalk(file, this.#scan(segment)))
         .then(() => this.#config.onScanned(segment))
         .finally(() => this.#building.delete(segment))
       this.#building.set(segment, building)

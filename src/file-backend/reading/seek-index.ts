@@ -5,7 +5,7 @@ import { sizes } from '../../common/tuning.js'
 import { readSeekPoints } from '../../segments/catalog/index-file.js'
 import type { Segment, SegmentEnd } from '../../segments/model/segment.js'
 import { startScanIn, walkSegment } from '../../segments/reading/scan.js'
-import { runWalkReusingBuffer, type Walk } from '../../segments/reading/window.js'
+import { runWalk, type Walk } from '../../segments/reading/window.js'
 import type { SegmentFiles } from './segment-files.js'
 
 export interface SeekIndexConfig {
@@ -149,7 +149,7 @@ export class SeekIndex {
     if (point.isVerified) return true
     const { files, format } = this.#config
     const check = startsAtCommit(format, this.#startScan(segment, point))
-    if (await files.using(segment, file => runWalkReusingBuffer(file, check))) {
+    if (await files.using(segment, file => runWalk(file, check))) {
       point.isVerified = true
       return true
     }
@@ -171,7 +171,7 @@ export class SeekIndex {
     scan.details = details
     // `limit` may come from an unverified point, so it cannot serve as the scan's own limit.
     const walk = walkSegment(format, segment, scan, () => (scan.offset >= limit ? 'stop' : undefined))
-    await files.using(segment, file => runWalkReusingBuffer(file, walk))
+    await files.using(segment, file => runWalk(file, walk))
     state.points = mergePoints(points, state.points)
   }
 

@@ -8,7 +8,7 @@ import { predecessorOf } from '../../../segments/model/ends.js'
 import { emptyEnd, Segment } from '../../../segments/model/segment.js'
 import { walkProducerSnapshot } from '../../../segments/reading/producers.js'
 import { endAtIndex, scanSegment } from '../../../segments/reading/scan.js'
-import { runWalk, runWalkReusingBuffer } from '../../../segments/reading/window.js'
+import { runWalk } from '../../../segments/reading/window.js'
 import { copyCommits } from '../../../segments/recovery/tail.js'
 import { publishSegment } from '../../../segments/writing/publish.js'
 import { withClosing } from '../../../util/promises.js'
@@ -17,7 +17,7 @@ import { withClosing } from '../../../util/promises.js'
 export async function scanDownload(fs: FileSystem, format: Format, path: string) {
   const { header, contentStart, fileBytes } = readSegmentFile(fs, path, format)
   const scan = scanSegment(format, header, { contentStart, fileBytes })
-  const { end, commits } = await withClosing(await fs.open(path, 'read'), file => runWalkReusingBuffer(file, scan))
+  const { end, commits } = await withClosing(await fs.open(path, 'read'), file => runWalk(file, scan))
   return { segment: new Segment(header, path, contentStart, end, false), commits }
 }
 

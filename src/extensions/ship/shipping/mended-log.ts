@@ -30,7 +30,7 @@ import { claimsOf } from '../../../segments/catalog/chain.js'
 import { LOCK_NAME, segmentName } from '../../../segments/model/name.js'
 import { endOfData } from '../../../segments/reading/audit.js'
 import { openSegment } from '../../../segments/reading/open-segment.js'
-import { readWindow, runWalkReusingBuffer } from '../../../segments/reading/window.js'
+import { readWindow, runWalk } from '../../../segments/reading/window.js'
 import { maximum } from '../../../util/arrays.js'
 import { withClosing } from '../../../util/promises.js'
 import type { Archive, ObjectRef } from '../archive/archive.js'
@@ -201,7 +201,7 @@ async function ownEnd({ segment }: PlannedSegment, file: File | undefined, { sur
   const { manifest, watermark } = survey
   if (segment.id < manifest.newestId) return Infinity
   const claims = claimsOf(manifest, watermark).filter(({ segmentId }) => segmentId === segment.id)
-  const dataEnd = file === undefined ? 0 : await runWalkReusingBuffer(file, endOfData(0, await file.size()))
+  const dataEnd = file === undefined ? 0 : await runWalk(file, endOfData(0, await file.size()))
   return maximum([dataEnd, ...claims.map(({ offset }) => offset)])
 }
 
@@ -218,7 +218,7 @@ async function hasOwnEnd(fs: FileSystem, standIns: StandIns, { path, bytes }: Se
   return withClosing(own, async () =>
     withClosing(await openSegment(standIns.fs, path), async mended => {
       // Trailing zeros would match a zeroed block.
-      const offset = (await runWalkReusingBuffer(mended, endOfData(0, bytes))) - END_BYTES
+      const offset = (await runWalk(mended, endOfData(0, bytes))) - END_BYTES
       return (await readBytes(own, offset, END_BYTES)).equals(await readBytes(mended, offset, END_BYTES))
     }),
   )
