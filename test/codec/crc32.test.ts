@@ -1,6 +1,6 @@
-import { crc32 as reference } from 'node:zlib'
-import { expect, test } from 'vitest'
-import { crc32, crc32Before } from '../../src/codec/bytes/crc32.js'
+import zlib, { crc32 as reference } from 'node:zlib'
+import { expect, onTestFinished, test, vi } from 'vitest'
+import { crc32, crc32Before, crc32OfAll } from '../../src/codec/bytes/crc32.js'
 import { indexSeed, invertIndexSeed } from '../../src/codec/bytes/u64.js'
 import fc from '../helpers/fast-check.js'
 
@@ -28,6 +28,21 @@ test('agrees with zlib for any range, length and seed, on both sides of the nati
   )
 })
 
+test.each([32_767, 32_768, 32_769, 65_535, 65_536, 200_001])('agrees with zlib for %i bytes', length => {
+  const bytes = Uint8Array.from({ length }, (_, i) => i % 251)
+  const expected = reference(bytes, 0xfedcba98)
+  expect(crc32(bytes, 0, length, 0xfedcba98)).toBe(expected)
+  expect(crc32OfAll(bytes, 0xfedcba98)).toBe(expected)
+})
+
+test('does not use node:zlib for a bucket or a directory of a key table', () => {
+  const spy = vi.spyOn(zlib, 'crc32')
+  onTestFinished(() => spy.mockRestore())
+  crc32(Buffer.alloc(2000), 0, 2000)
+  crc32OfAll(Buffer.alloc(200_000))
+  expect(spy).not.toHaveBeenCalled()
+})
+
 test('recovers the seed from the bytes and their CRC', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 2000, size: 'max' }), fc.integer(), (bytes, n) => {
@@ -50,7 +65,7 @@ test('recovers an index from its seed, also across a multiple of 2^32', () => {
 test('can be computed incrementally', () => {
   const bytes = Uint8Array.from({ length: 1600 }, (_, i) => (i * 31) & 255)
   const expectedCrc = crc32(bytes, 0, bytes.length)
-  for (const splitAt of [0, 1, 7, 8, 767, 768, 769, 1599, 1600]) {
+  for (const splitAt of [0, 1, 7, 8, 127, 128, 767, 768, 769, 1599, 1600]) {
     expect(crc32(bytes, splitAt, bytes.length, crc32(bytes, 0, splitAt))).toBe(expectedCrc)
   }
 })

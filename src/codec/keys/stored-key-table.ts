@@ -1,6 +1,6 @@
 import { type IndexBounds, PAGE_KEYS } from '../../common/keys.js'
 import type { Postings } from '../../common/postings.js'
-import { crc32 } from '../bytes/crc32.js'
+import { crc32, crc32OfAll } from '../bytes/crc32.js'
 import { type HashedKey, hasPrefix, isHigherKey, keyAt } from './hashed-key.js'
 import {
   AT,
@@ -148,7 +148,7 @@ export class StoredKeyTable implements KeyTable {
 
   #readVerified(offset: number, length: number, crc: number, target?: Buffer): Buffer {
     const bytes = target ?? (length <= scratch.length ? scratch : Buffer.allocUnsafe(length))
-    if (this.#read(bytes, length, offset) === length && crc32(bytes, 0, length) === crc) return bytes
+    if (this.#read(bytes, length, offset) === length && crc32OfAll(bytes.subarray(0, length)) === crc) return bytes
     throw checksumMismatch(offset)
   }
 }

@@ -1,5 +1,5 @@
 import { sizes } from '../../common/tuning.js'
-import { crc32 } from '../bytes/crc32.js'
+import { crc32, crc32OfAll } from '../bytes/crc32.js'
 import { finishBlock } from '../metadata/block.js'
 import { copyKey } from '../record/stored-key.js'
 import { filterBlocksFor } from './bloom-filter.js'
@@ -88,14 +88,17 @@ export class TableEncoder {
   /** Writes the table at `base` in its file, and returns its end. The table of deletions, if any, starts there. */
   *encode(base: number, hasDeletions: boolean): Generator<EncodeStep, number> {
     const { offsets, crcs } = this.#directory
-    const slices: { from: number; to: number }[] = []
+    const slices: { first: number; end: number }[] = []
     for (let first = 0; first < crcs.length; first += this.#bucketsPerSlice)
-      slices.push({ from: offsets[first]!, to: offsets[Math.min(first + this.#bucketsPerSlice, crcs.length)]! })
+      slices.push({ first, end: Math.min(first + this.#bucketsPerSlice, crcs.length) })
 
-    const output = outputOf(Math.max(...slices.map(({ from, to }) => to - from)))
-    for (const [i, { from, to }] of slices.entries()) {
+    const output = outputOf(Math.max(...slices.map(({ first, end }) => offsets[end]! - offsets[first]!)))
+    for (const [i, { first, end }] of slices.entries()) {
+      const from = offsets[first]!
       for (let next = this.#start; next <= this.#end; yield) next = this.#writeKeys(i + 1, next, output, from)
-      yield { bytes: output.bytes.subarray(0, to - from), position: base + from }
+      for (let bucket = first; bucket < end; bucket++)
+        crcs[bucket] = crc32OfAll(output.bytes.subarray(offsets[bucket]! - from, offsets[bucket + 1]! - from))
+      yield { bytes: output.bytes.subarray(0, offsets[end]! - from), position: base + from }
     }
 
     const length = offsets.at(-1)! + this.#olderLength
@@ -132,33 +135,24 @@ export class TableEncoder {
    */
   #writeKeys(slice: number, from: number, output: Output, sliceAt: number): number {
     const log = this.#log
-    const directory = this.#directory
-    const { offsets, crcs } = directory
-    const olderAt = offsets[crcs.length]!
-    const start = this.#start
-    const sliceOf = this.#sliceOf
     let first = from
-    for (let written = 0; first - start < sliceOf.length && written < POSTINGS_PER_STEP; first++) {
-      if (sliceOf[first - start] !== slice) continue
-      const bucket = directory.bucket(log.hashOf(first))
+    for (let written = 0; first <= this.#end && written < POSTINGS_PER_STEP; first++) {
+      if (this.#sliceOf[first - this.#start] !== slice) continue
+      const bucket = this.#directory.bucket(log.hashOf(first))
       const newest = log.newestOf(first, this.#end)
       const keyEnd = copyKey(log.storedKeys, log.keyOffsetOf(first), output.bytes, this.#bucketEnds[bucket]! - sliceAt)
       const at = this.#writePosting(newest, output, keyEnd)
-      output.view.setUint32(at, 0, true)
-      output.view.setUint32(at + 4, olderAt + this.#olderLength, true)
-      output.view.setUint32(at + 8, 0, true)
-      written += newest === first ? 1 : 1 + this.#writeOlder(newest, output, at)
-
-      const end = keyEnd + RECORD_BYTES
-      this.#bucketEnds[bucket] = sliceAt + end
-      if (sliceAt + end === offsets[bucket + 1]) crcs[bucket] = crc32(output.bytes, offsets[bucket]! - sliceAt, end)
+      written += 1 + this.#writeOlder(newest, output, at)
+      this.#bucketEnds[bucket] = sliceAt + keyEnd + RECORD_BYTES
     }
     return first
   }
 
-  /** Writes the postings before `newest`, and puts their count and first CRC into the bucket record. Returns the count. */
+  /** Writes the postings before `newest`, and puts their count, offset and first CRC into the bucket record. Returns the count. */
   #writeOlder(newest: number, record: Output, at: number): number {
     const older = this.#older
+    const { offsets } = this.#directory
+    record.view.setUint32(at + 4, offsets[offsets.length - 1]! + this.#olderLength, true)
     let count = 0
     let firstCrc = 0
     for (let ordinal = this.#log.previousOf(newest), block = 0; ordinal >= this.#start; block++) {
@@ -188,7 +182,7 @@ export class TableEncoder {
     header.set(encodeIdentity(this.#identity), AT.identity)
     header.writeUInt32LE(directory.crcs.length, AT.buckets)
     header.writeUInt32LE(directory.filter.blocks, AT.filterBlocks)
-    header.writeUInt32LE(crc32(directory.bytes, 0, directory.bytes.length), AT.crc)
+    header.writeUInt32LE(crc32OfAll(directory.bytes), AT.crc)
     header.writeUInt32LE(Math.max(0, this.#end - this.#start), AT.lastOrdinal)
     header.writeUInt32LE(deletionsAt, AT.deletions)
     header.writeUInt32LE(this.#highestBucket + 1, AT.highest)
