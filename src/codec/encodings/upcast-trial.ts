@@ -11,8 +11,9 @@ type Trial = (entry: EntryMetadata) => void
 const TRIAL: unique symbol = Symbol.for('walrus-wal.upcastTrial')
 type Carrier = { [TRIAL]?: Trial | undefined }
 
-/** Holds the trial of the record that is being encoded. Global, because a custom encoding may wrap another copy's json(). */
-const scope = globalThis as Carrier
+// Holds the trial of the record that is being encoded. Global, because a custom encoding may wrap another copy's json().
+// It is an object of its own, because reading a symbol from globalThis is slow.
+const scope: Carrier = /* @__PURE__ */ (() => ((globalThis as { [TRIAL]?: Carrier })[TRIAL] ??= {}))()
 
 /**
  * Returns a function that runs the trials of one `upcast`. A trial that asks for any metadata is void, and takeTrial() must

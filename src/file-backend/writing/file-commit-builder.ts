@@ -37,7 +37,6 @@ interface SegmentLimits {
 export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
   readonly #store: SegmentStore
   readonly #format: Format
-  readonly #directory: string
   readonly #limits: SegmentLimits
   readonly #clock: Clock
   /** Reused for every entry. */
@@ -53,7 +52,6 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
     super(config, active.end.lastTerm)
     this.#store = store
     this.#format = store.format
-    this.#directory = store.directory
     this.#limits = limits
     this.#clock = config.clock
     this.#openedAfter = active.lastIndex
@@ -253,7 +251,7 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
 
   #misplaced({ firstIndex, count, end, memory }: PendingCommit, index: number): never {
     const problem = `entry ${index} was serialized up to byte ${end} of ${memory.bytes.length}, as number ${count + 1} of a commit that begins at ${firstIndex}`
-    throw writerViolation(this.#directory, problem, { index, offset: end })
+    throw writerViolation(this.#store.directory, problem, { index, offset: end })
   }
 }
 
