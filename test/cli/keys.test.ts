@@ -146,14 +146,6 @@ it('tail selects one key with --key', async () => {
   expect(await indexes('tail log --key a')).toEqual([2, 4])
 })
 
-it.each(['cat', 'tail'])('%s suggests --key-prefix if a key with * has no entries', async command => {
-  await using wal = await openLog('log')
-  await wal.appendEntries(['order-1', 'a*'].map(key => ({ data: 'x', key })))
-  expect((await walrus(`${command} log --key order-*`)).err).toContain('--key-prefix')
-  expect((await walrus(`${command} log --key a*`)).err).toBe('')
-  expect((await walrus(`${command} log --key missing`)).err).toBe('')
-})
-
 it('append stores every line under --key', async () => {
   await walrus('append log', 'x\n')
   expect((await walrus('append log --key a', 'y\nz\n')).status).toBe(0)

@@ -1,6 +1,5 @@
 import { expect, it } from 'vitest'
 import { internalsOf } from '../../src/common/internals.js'
-import { backupWal } from '../../src/extensions/admin/index.js'
 import { forwardToHttp } from '../../src/extensions/http/index.js'
 import { inspectorFor } from '../../src/extensions/inspector/index.js'
 import { directoryStore, shipWal } from '../../src/extensions/ship/index.js'
@@ -8,8 +7,6 @@ import { exportToPrometheus } from '../../src/extensions/telemetry/prometheus.js
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { bytes, json, type Wal } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
-import { CAN_SHARE } from '../helpers/platform.js'
-import { sharedFixture } from '../helpers/shared/fixture.js'
 
 it('refuses an object in a log of bytes, and json() for that log', async () => {
   const disk = new SimulatedFileSystem()
@@ -39,15 +36,4 @@ it('refuses a size in the rotation option', async () => {
   await expect(openLog(undefined, { rotation: { maxBytes: 1 << 20 } as never })).rejects.toMatchObject({
     code: 'WAL_INVALID_OPTION',
   })
-})
-
-it.runIf(CAN_SHARE)('names backupWal() for backup() on a shared log, and that call works', async () => {
-  const { share, directory } = sharedFixture()
-  const wal = await share()
-  await wal.append('a')
-  const target = `${directory}-copy`
-
-  const refusal = { code: 'WAL_UNSUPPORTED', message: expect.stringContaining('backupWal(wal.directory, target)') }
-  await expect((wal as unknown as Wal<unknown>).backup(target)).rejects.toMatchObject(refusal)
-  expect(await backupWal(wal.directory, target)).toMatchObject({ lastIndex: 1 })
 })

@@ -8,7 +8,7 @@ import { iterate } from '../../streams/iterator.js'
 import { cursorSource } from '../../streams/reading/cursor-source.js'
 import { replayRequest } from '../../streams/reading/read-options.js'
 import { withClosing } from '../../util/promises.js'
-import { ENTRY_FORMATS, noteGaps, noteWildcard, printEntries } from '../support/entry-format.js'
+import { ENTRY_FORMATS, noteGaps, printEntries } from '../support/entry-format.js'
 import { encodingNamed } from '../support/open.js'
 import { entryFilter, oneOf, time, wholeNumber } from '../support/parse.js'
 import { note } from '../support/print.js'
@@ -42,7 +42,6 @@ export async function run([log]: [StoredLog], options: Options, context: Context
     if (from !== undefined && Math.max(from, 1) < firstIndex) note(`walrus-wal: the log starts at index ${firstIndex}`)
     noteGaps(reader, from, to)
     const { key } = options
-    await noteWildcard(reader, key)
     if (key !== undefined && from === undefined) await noteMissingVersions(reader, key)
     const byTime = since > 0 ? { timestamp: since } : 'start'
     const start = from === undefined ? byTime : Math.min(Math.max(from, firstIndex), lastIndex + 1)

@@ -3,7 +3,7 @@ import type { WalFollower } from '../../common/types/log.js'
 import type { ReplayOptions } from '../../common/types/reading.js'
 import { assertNoneHidden } from '../../engine/errors.js'
 import { withClosing } from '../../util/promises.js'
-import { ENTRY_FORMATS, noteGaps, noteWildcard, printEntries } from '../support/entry-format.js'
+import { ENTRY_FORMATS, noteGaps, printEntries } from '../support/entry-format.js'
 import { encodingNamed } from '../support/open.js'
 import { entryFilter, oneOf, wholeNumber } from '../support/parse.js'
 import { type Context, UsageError } from '../support/run.js'
@@ -36,7 +36,6 @@ export async function run([log]: [StoredLog], options: Options, context: Context
   await withClosing(await log.follow(), async reader => {
     const { from, to } = await findLast(reader, selection, lines)
     noteGaps(reader, from)
-    await noteWildcard(reader, key)
     const entries = options.follow ? reader.tail({ ...selection, from }) : reader.replay({ ...selection, from, to })
     await printEntries(entries.chunks(), { format, encoding }, context)
     if (!options.follow) assertNoneHidden(reader)

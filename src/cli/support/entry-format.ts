@@ -44,12 +44,6 @@ export function noteGaps(reader: WalFollower<unknown>, from = 0, to = Infinity):
       note(`walrus-wal: skipping entries ${first} to ${last}, which a repair declared lost`)
 }
 
-/** Explains the empty result of a `--key` that was meant as a pattern. */
-export async function noteWildcard(reader: WalFollower<unknown>, key: string | undefined): Promise<void> {
-  if (key?.includes('*') && (await reader.version(key)) === 0)
-    note(`walrus-wal: no entry has the key '${key}'. --key does not expand *; use --key-prefix with the text before it`)
-}
-
 function findGaps(reader: WalFollower<unknown>): [first: number, last: number][] {
   const gaps: [number, number][] = []
   let next = reader.firstIndex

@@ -14,7 +14,7 @@ import { systemClock } from '../../util/clock.js'
 import { orUndefined } from '../../util/promises.js'
 import { deferred } from '../../util/waiters.js'
 import { type Announcement, parseAnnouncement } from './control.js'
-import { InterruptedError, isInvalidHeader, isNoResponders, isRejection, isTimeout } from './errors.js'
+import { isInvalidHeader, isRejection } from './errors.js'
 import type { Session } from './session.js'
 import { existingSubjects, type Subjects } from './settings.js'
 import { StrayMessages } from './strays.js'
@@ -48,8 +48,6 @@ export class LogStream {
   readonly strays: StrayMessages
   /** As of the last info(). An operator can change it at any time, for example to scale the replicas. */
   config: StreamConfig
-  /** The subject of the last write, until the server responds to it. */
-  unansweredSubject: string | undefined
 
   constructor(session: Session, config: StreamConfig, logger: Logger) {
     this.session = session
@@ -169,13 +167,7 @@ export class LogStream {
       return parseAck(await connection.request(subject, messages[i], { timeout, headers: fields }), this.name)
     }
 
-    this.unansweredSubject = subject
-    const seq = await this.#sendInSteps(messages, send).catch(error => {
-      const isUnanswered = isTimeout(error) || isNoResponders(error) || error instanceof InterruptedError
-      if (!isUnanswered) this.unansweredSubject = undefined
-      throw error
-    })
-    this.unansweredSubject = undefined
+    const seq = await this.#sendInSteps(messages, send)
     this.session.leaderContact.onAnswer()
     if (seq !== lastSeq + messages.length) throw new Error(`Unexpected acknowledgment for sequence ${seq}`)
   }

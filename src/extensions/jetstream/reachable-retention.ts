@@ -10,15 +10,10 @@ function highestLimit(capacity: number): number {
   return Math.floor((capacity * 8) / 9)
 }
 
-export function exceedsCapacity(retention: Retention, capacity: number): boolean {
-  const { maxBytes = Infinity } = retention ?? {}
-  return maxBytes < Infinity && maxBytes > highestLimit(capacity)
-}
-
 /** Beside another rule, `maxBytes` can be a cap that the log never needs. But only `maxBytes` triggers 'drop-oldest'. */
 export function assertReachable(retention: Retention, capacity: number, howToRaise: string): void {
-  if (retention === undefined || !exceedsCapacity(retention, capacity)) return
-  const { maxBytes, maxAgeMs = Infinity, deleteConsumed, whenFull } = retention
+  const { maxBytes = Infinity, maxAgeMs = Infinity, deleteConsumed, whenFull } = retention ?? {}
+  if (maxBytes === Infinity || maxBytes <= highestLimit(capacity)) return
   if ((deleteConsumed || maxAgeMs < Infinity) && whenFull !== 'drop-oldest') return
   throw invalidOption(
     `Option 'retention.maxBytes' must be at most ${highestLimit(capacity)}, got ${maxBytes}. Otherwise, the JetStream stream is full before retention deletes anything, and writes pause for good. Lower it, or ${howToRaise}`,

@@ -256,7 +256,6 @@ it('tells a replaced owner why its log grows, and how to release the hold', asyn
   const { name } = wal.consumers()[0]!
   await fixture.promoted()
   await walError(shipper.flush(), 'WAL_FENCED')
-  expect(health(wal).reasons).toEqual([expect.stringContaining(`The hold is '${name}'`)])
 
   await fill(wal, 1)
   await wal.rotate()

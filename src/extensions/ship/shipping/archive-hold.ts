@@ -113,18 +113,12 @@ export class ArchiveHold {
   }
 
   /**
-   * The checkpoint stays for the next shipper, unless the archive was never usable. It outlasts a fence too, which may
-   * come from another shipper of the same log, and always leaves entries unshipped.
+   * Idempotent. The checkpoint stays for the next shipper, unless the archive was never usable. It outlasts a fence too,
+   * which may come from another shipper of the same log, and always leaves entries unshipped.
    */
-  outlastsShipper(hasStarted: boolean): boolean {
-    const checkpoint = this.#checkpoint
-    return checkpoint !== undefined && !(checkpoint.isNew && !hasStarted)
-  }
-
-  /** Idempotent. */
   close(hasStarted: boolean): void {
     // The checkpoint takes over before the hold in memory is released.
-    this.#closed ??= this.#checkpoint?.close({ remove: !this.outlastsShipper(hasStarted) })
+    this.#closed ??= this.#checkpoint?.close({ remove: this.#checkpoint.isNew && !hasStarted })
     this.#release?.()
     this.#release = undefined
   }

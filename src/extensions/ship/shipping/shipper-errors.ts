@@ -1,6 +1,5 @@
 /* The errors of a shipper, with their advice. */
 import { reasonOf, WalError } from '../../../common/errors.js'
-import { shipperName } from '../../../common/hold-kind.js'
 import { ioError } from '../../../file-system/io-error.js'
 import { ScanFailure } from '../../../segments/reading/scan.js'
 import type { ShipEvents } from '../types.js'
@@ -42,9 +41,4 @@ export function failedLog(log: string, shippedIndex: number): WalError {
 export function firstStartNeedsStore(error: unknown, cause: unknown): WalError {
   const message = `${reasonOf(error)} A log's first start on an archive needs the store, because the log may be a new one in the place of a lost one. Do not accept writes until shipWal() has resolved.`
   return new WalError('WAL_IO', message, { cause })
-}
-
-export function fencedWithHold({ message: problem, firstIndex, lastIndex }: WalError, archive: string): WalError {
-  const message = `${problem} Retention keeps the unshipped entries, so this log can fill up. The hold is '${shipperName(archive)}'. If the log will never ship to this archive again, see walrus-wal/docs/reference/archive.md#the-retention-hold`
-  return new WalError('WAL_FENCED', message, { firstIndex, lastIndex })
 }
