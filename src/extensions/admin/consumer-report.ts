@@ -12,7 +12,7 @@ import { VIEW_RECOVERY } from '../../common/view-advice.js'
 import { isGone } from '../../segments/follower/writer-info.js'
 import { systemClock } from '../../util/clock.js'
 import { orUndefined } from '../../util/promises.js'
-import { timestampAfter } from './stored-entries.js'
+import { firstStored } from './stored-entries.js'
 
 export const CONSUMER_RECOVERY = 'walrus-wal/docs/operations/runbook.md#recover-a-consumer'
 
@@ -87,9 +87,9 @@ export async function withDetails(
   for (const inspected of consumers) {
     const consumer = concurrent.has(inspected.name) ? { ...inspected, hasUnfinishedKeys: true as const } : inspected
     const { lagEntries, checkpointIndex } = consumer
-    const timestamp = lagEntries > 0 ? await orUndefined(timestampAfter(reader, checkpointIndex)) : undefined
-    if (timestamp === undefined) result.push(consumer)
-    else result.push({ ...consumer, lagMs: Math.max(0, systemClock.now() - timestamp) })
+    const oldest = { from: Math.max(checkpointIndex + 1, reader.firstIndex), skipGaps: true }
+    const entry = lagEntries > 0 ? await orUndefined(firstStored(internalsOf(reader)!.log, oldest)) : undefined
+    result.push(entry ? { ...consumer, lagMs: Math.max(0, systemClock.now() - entry.timestamp) } : consumer)
   }
   return result
 }

@@ -26,7 +26,7 @@ export async function assertCanChange({ log, options }: ChangeConfig): Promise<v
   const reason = readOnlyReason(log, options)
   if (reason !== undefined) throw new HttpError(403, reason)
   const needsLock = !log.isWriter && log.fs !== undefined
-  if (needsLock && ['open', 'paused', 'failed'].includes((await log.writer()).state))
+  if (needsLock && ['open', 'paused', 'failed'].includes((await log.askWriter()).writer.state))
     throw new WalError('WAL_LOCKED', STOP_THE_SERVICE)
 }
 
@@ -43,12 +43,5 @@ export async function changeConsumer<Result>(
   change: (wal: WalBase<unknown>, consumer: InspectedConsumer) => Promise<Result>,
 ): Promise<Result> {
   const consumer = await consumerToChange(config, name)
-  return explainLock(config.log.change!(wal => change(wal, consumer)))
-}
-
-/** The service can have started since the check, or run on another machine. */
-export function explainLock<Result>(changing: Promise<Result>): Promise<Result> {
-  return changing.catch(error => {
-    throw error?.code === 'WAL_LOCKED' ? new WalError('WAL_LOCKED', STOP_THE_SERVICE) : error
-  })
+  return config.log.change!(wal => change(wal, consumer))
 }

@@ -6,7 +6,7 @@ import { type HoldReport, reportHolds } from '../../engine/hold-advice.js'
 import { readHolds } from '../../file-backend/retention/stored-holds.js'
 import { type Backlog, backlogOf } from '../admin/consumer-changes.js'
 import type { TrimOptions, TrimReport } from '../admin/trim.js'
-import { assertCanChange, type ChangeConfig, explainLock } from './changes.js'
+import { assertCanChange, type ChangeConfig } from './changes.js'
 import { HttpError } from './http.js'
 import type { InspectedLog } from './source.js'
 
@@ -32,18 +32,12 @@ export async function previewDeletion(config: ChangeConfig, name: string): Promi
 
 export async function deleteConsumer(config: ChangeConfig, name: string, shownIndex: number): Promise<void> {
   await previewDeletion(config, name)
-  await explainLock(
-    config.log.change!(async wal => {
-      const { firstIndex } = await backlogOf(wal, name)
-      if (firstIndex !== shownIndex)
-        throw new HttpError(409, `${OUT_OF_DATE} The next entry of '${name}' is now ${firstIndex}.`)
-      await wal.deleteConsumer(name)
-    }),
-  )
-}
-
-export function previewTrim(config: ChangeConfig, keepBytes: number): Promise<TrimReport> {
-  return trim(config, { keepBytes, dryRun: true })
+  await config.log.change!(async wal => {
+    const { firstIndex } = await backlogOf(wal, name)
+    if (firstIndex !== shownIndex)
+      throw new HttpError(409, `${OUT_OF_DATE} The next entry of '${name}' is now ${firstIndex}.`)
+    await wal.deleteConsumer(name)
+  })
 }
 
 /** `before` is the first index that the preview showed. */
@@ -53,9 +47,9 @@ export async function confirmTrim(config: ChangeConfig, before: number): Promise
   return trim(config, { before })
 }
 
-async function trim(config: ChangeConfig, options: TrimOptions): Promise<TrimReport> {
+export async function trim(config: ChangeConfig, options: TrimOptions): Promise<TrimReport> {
   await assertCanChange(config)
   const { log } = config
   if (log.trim === undefined) throw new HttpError(403, 'Only "walrus-wal inspect" on a directory can delete segments.')
-  return explainLock(log.trim(options))
+  return log.trim(options)
 }

@@ -1,6 +1,7 @@
 import { WalError } from '../../common/errors.js'
+import { internalsOf } from '../../common/internals.js'
 import type { WalBase } from '../../common/types/log.js'
-import { lastEntryOf } from './entries.js'
+import { firstStored } from '../admin/stored-entries.js'
 
 const PAGE_KEYS = 100
 
@@ -20,7 +21,7 @@ export async function listKeys(reader: WalBase<unknown>, prefix: string, after: 
   for (const key of names.slice(0, PAGE_KEYS)) {
     try {
       // Undefined if the key was removed after it was listed.
-      const entry = await lastEntryOf(reader, key)
+      const entry = await firstStored(internalsOf(reader)!.log, { key, reverse: true })
       if (entry !== undefined)
         keys.push({ key, version: entry.version!, index: entry.index, timestamp: entry.timestamp })
     } catch (error) {

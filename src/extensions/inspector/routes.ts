@@ -4,8 +4,8 @@ import { isolateFailure, previewSeek, type SeekTarget, seekConsumer } from '../a
 import { FilterError } from '../admin/filter.js'
 import { findAsset } from './assets.js'
 import { changeConsumer, consumerToChange } from './changes.js'
-import { exportEntries, indexAt, listEntries, MAX_PAGE_ENTRIES, readEntry, readRows, searchEntries } from './entries.js'
-import { confirmTrim, deleteConsumer, listHolds, previewDeletion, previewTrim } from './freeing.js'
+import { exportEntries, indexAt, MAX_PAGE_ENTRIES, readEntry, readRows, searchEntries } from './entries.js'
+import { confirmTrim, deleteConsumer, listHolds, previewDeletion, trim } from './freeing.js'
 import { HttpError, type HttpRequest, type HttpResponse, jsonResponse, textResponse } from './http.js'
 import { listKeys, previousPage } from './keys.js'
 import { isReadable, type Session } from './session.js'
@@ -24,8 +24,6 @@ const sessionRoutes: Readonly<Record<string, Route<Session>>> = {
 }
 
 const routes: Readonly<Record<string, Route>> = {
-  'GET api/entries': ({ log }, query) =>
-    listEntries(log.reader, numberParam(query, 'from', 1), numberParam(query, 'count', 100)),
   'GET api/entry': ({ log }, query) => readEntry(log.reader, numberParam(query, 'index')),
   'GET api/at': async ({ log }, query) => ({ index: await indexAt(log.reader, timeParam(query)) }),
   'GET api/rows': ({ log }, query) => readRows(log.reader, indexesParam(query)),
@@ -50,7 +48,7 @@ const routes: Readonly<Record<string, Route>> = {
   'GET api/delete': (config, query) => previewDeletion(config, query.get('consumer') ?? ''),
   'POST api/delete': (config, query) =>
     deleteConsumer(config, query.get('consumer') ?? '', numberParam(query, 'firstIndex')),
-  'GET api/trim': (config, query) => previewTrim(config, numberParam(query, 'keepBytes')),
+  'GET api/trim': (config, query) => trim(config, { keepBytes: numberParam(query, 'keepBytes'), dryRun: true }),
   'POST api/trim': (config, query) => confirmTrim(config, numberParam(query, 'before')),
   'POST api/isolate': (config, query) => changeConsumer(config, query.get('consumer'), isolateFailure),
 }

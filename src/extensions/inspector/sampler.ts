@@ -1,7 +1,7 @@
 import { randomUUID } from 'node:crypto'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import type { WalEvents } from '../../common/types/events.js'
-import type { Clock } from '../../util/clock.js'
+import { systemClock } from '../../util/clock.js'
 import type { InspectedLog } from './source.js'
 
 /** Activity during one sampling interval. */
@@ -34,21 +34,19 @@ export class Sampler {
   /** Changes whenever indexes may have been reused, so that the page discards its cached entries. */
   generation = ''
   readonly #log: InspectedLog
-  readonly #clock: Clock
   readonly #samples: Sample[] = []
   #counters = emptyCounters()
   #cancelTimer: (() => void) | undefined
   #requestedAt = 0
   #lastAt = 0
 
-  constructor(log: InspectedLog, clock: Clock) {
+  constructor(log: InspectedLog) {
     this.#log = log
-    this.#clock = clock
   }
 
   /** Returns the samples after `time` and starts sampling if it is stopped. */
   since(time: number): Sample[] {
-    this.#requestedAt = this.#clock.monotonic()
+    this.#requestedAt = systemClock.monotonic()
     if (this.#cancelTimer === undefined) this.#begin()
     return this.#samples.filter(({ t }) => t > time)
   }
@@ -62,7 +60,7 @@ export class Sampler {
   }
 
   #begin(): void {
-    this.#lastAt = this.#clock.monotonic()
+    this.#lastAt = systemClock.monotonic()
     this.#log.reader.on('commit', this.#onCommit)
     this.#log.reader.on('truncate', this.#onTruncate)
     this.generation = randomUUID()
@@ -71,7 +69,7 @@ export class Sampler {
   }
 
   #wait(): void {
-    this.#cancelTimer = this.#clock.setTimer(() => void this.#sample(), INTERVAL_MS)
+    this.#cancelTimer = systemClock.setTimer(() => void this.#sample(), INTERVAL_MS)
   }
 
   readonly #onCommit = ({ firstIndex, lastIndex, bytes, durationMs }: WalEvents['commit'][0]) => {
@@ -94,7 +92,7 @@ export class Sampler {
 
   async #sample(): Promise<void> {
     const { reader } = this.#log
-    const now = this.#clock.monotonic()
+    const now = systemClock.monotonic()
     if (reader.status === 'closed' || now - this.#requestedAt > IDLE_TIMEOUT_MS) return this.close()
     // The state endpoint makes the same call and reports its error.
     const consumers = await this.#log.consumers().catch(() => [])
@@ -103,7 +101,7 @@ export class Sampler {
     const { commitMs, syncMs, ...counts } = this.#counters
     this.#counters = emptyCounters()
     this.#samples.push({
-      t: this.#clock.now(),
+      t: systemClock.now(),
       seconds: (now - this.#lastAt) / 1000,
       ...counts,
       syncs: syncMs.length,

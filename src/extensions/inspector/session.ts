@@ -1,6 +1,4 @@
-import { systemClock } from '../../util/clock.js'
 import { CompressedSizes } from './compressed-sizes.js'
-import { Epochs } from './epochs.js'
 import type { InspectorOptions } from './options.js'
 import { Sampler } from './sampler.js'
 import type { InspectedLog } from './source.js'
@@ -26,12 +24,11 @@ export function startSession(log: InspectedLog | UnreadableLog, options: Inspect
   return {
     log,
     options,
-    sampler: new Sampler(log, systemClock),
+    sampler: new Sampler(log),
     verification: new Verification(
       verifyOptions => reader.verify(verifyOptions),
       () => reader.committedIndex,
     ),
-    epochs: new Epochs(reader.directory),
     compressedSizes: new CompressedSizes(),
   }
 }

@@ -65,7 +65,7 @@ describe('access control', () => {
     expect(token).toMatch(/^[\w-]{32,}$/)
     for (const path of ['', 'app.js', `?token=${token}`, `api/state?token=${token}`])
       expect(await statusOf(path)).toBe(200)
-    for (const path of ['api/state', 'api/entries?from=1', 'app.js/../api/state', `api/state?token=${token}x`])
+    for (const path of ['api/state', 'api/find?from=1', 'app.js/../api/state', `api/state?token=${token}x`])
       expect(await statusOf(path)).toBe(401)
 
     expect(await statusOf('api/state', bearer())).toBe(200)
@@ -180,7 +180,7 @@ describe('API', () => {
   })
 
   it('reads entries by range, index and time', async () => {
-    const { entries, next } = await getJson('api/entries?from=7&count=3')
+    const { entries, next } = await getJson('api/find?from=7&limit=3')
     expect(entries.map(({ index }: { index: number }) => index)).toEqual([7, 8, 9])
     expect(next).toBe(10)
     expect(entries[1]).toMatchObject({ kind: 'json', headers: { type: 'refund' }, omitted: 0 })
@@ -189,7 +189,7 @@ describe('API', () => {
     expect(await getJson('api/at?time=2026-01-01T00:00:09.500Z')).toEqual({ index: 11 })
     expect(await getJson('api/at?time=2030-01-01')).toEqual({ index: 301 })
     expect(await getJson('api/at?time=soon')).toMatchObject({ error: expect.stringContaining('2026-03-01T12:00Z') })
-    expect(await getJson('api/entries?from=-1')).toMatchObject({ error: expect.stringContaining("'from'") })
+    expect(await getJson('api/find?from=-1')).toMatchObject({ error: expect.stringContaining("'from'") })
   })
 
   it.each([
@@ -239,7 +239,7 @@ describe('framework adapters', () => {
     expect((await fetch(`${base}api/state`)).status).toBe(401)
     const script = await fetch(`${base}app.js`, { headers: bearer() })
     expect(script.headers.get('content-type')).toBe('text/javascript; charset=utf-8')
-    expect(await (await fetch(`${base}api/entries?from=1&count=1`, { headers: bearer() })).json()).toMatchObject({
+    expect(await (await fetch(`${base}api/find?from=1&limit=1`, { headers: bearer() })).json()).toMatchObject({
       next: 2,
     })
     expect((await fetch(`${base}api/verify`, { method: 'POST', headers: writeHeaders() })).status).toBe(202)
@@ -270,7 +270,7 @@ describe('framework adapters', () => {
     const get = (path: string, init?: RequestInit) => app.request(`http://localhost/wal/${path}`, init)
     expect((await get(`?token=${inspector.token}`)).status).toBe(200)
     expect((await get('api/state')).status).toBe(401)
-    expect(await (await get('api/entries?from=1&count=1', { headers: bearer() })).json()).toMatchObject({ next: 2 })
+    expect(await (await get('api/find?from=1&limit=1', { headers: bearer() })).json()).toMatchObject({ next: 2 })
     expect((await get('api/verify', { method: 'POST', headers: writeHeaders() })).status).toBe(202)
   })
 
