@@ -2,6 +2,7 @@ import { realpath } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { WalOptions } from '../../common/types/opening.js'
 import { systemClock } from '../../util/clock.js'
+import { withClosing } from '../../util/promises.js'
 import { byteCount, wholeNumber } from '../support/parse.js'
 import { note, print, printJson, tableText } from '../support/print.js'
 import { type Context, UsageError } from '../support/run.js'
@@ -58,13 +59,11 @@ interface Load {
 async function measure(path: string, options: WalOptions, load: Load): Promise<Omit<Row, 'sync'>> {
   const wal = await openScratchLog(path, options)
   const append = () => wal.append(load.data)
-  try {
+  return withClosing(wal, async () => {
     const latencies = await measureLatency(append, load)
     const perSecond = await measureThroughput(append, load)
     return { p50Ms: percentile(latencies, 0.5), p99Ms: percentile(latencies, 0.99), perSecond }
-  } finally {
-    await wal.close()
-  }
+  })
 }
 
 /** Returns the sorted latencies of sequential appends, in milliseconds. */

@@ -189,13 +189,7 @@ function failureLines(consumer: ConsumerReport): string[] {
   const entries =
     lastFailedIndex === undefined ? `index ${failedIndex}` : `one of the entries ${failedIndex} to ${lastFailedIndex}`
   const where = failedIndex === undefined ? '' : ` at ${entries}`
-  const verb = {
-    stopped: 'stopped',
-    retrying: 'retrying',
-    running: 'retrying',
-    idle: 'was retrying',
-    unknown: 'was retrying',
-  }[state]
+  const verb = state === 'stopped' ? state : state === 'retrying' || state === 'running' ? 'retrying' : 'was retrying'
   const line = `${name} ${verb}${where}${since === undefined ? '' : ` (${timeText(since)})`}: ${error}`
   if (step === 'skip' && lastFailedIndex !== undefined)
     return [line, '  They are one batch, which the handler always gets in one call.']

@@ -1,6 +1,7 @@
 import { bytes } from '../../codec/encodings/encoding.js'
 import { joinSharedWal } from '../../extensions/shared/share.js'
 import { escapeControls } from '../../util/printable.js'
+import { withClosing } from '../../util/promises.js'
 import { confirm } from '../support/confirm.js'
 import { assertKnownEncoding, logger, openAsCommand, storedSettings } from '../support/open.js'
 import { note } from '../support/print.js'
@@ -24,7 +25,7 @@ export async function run([directory, key]: [string, string], options: Options, 
   const wal =
     (await joinSharedWal(directory, common)) ??
     (await openAsCommand(directory, { ...common, format, fileMode, forceUnlock }))
-  try {
+  await withClosing(wal, async () => {
     const { first, last } = await wal.versions(key)
     const label = `'${escapeControls(key)}'`
     if (last === 0) throw new UsageError(`key ${label} has no entries`)
@@ -34,9 +35,7 @@ export async function run([directory, key]: [string, string], options: Options, 
     // In a shared log, the key may have grown since the question.
     const index = await wal.deleteKey(key, payload, { expectedVersion: last })
     note(`deleted ${entries} with entry ${countText(index)}; their bytes stay on disk until "walrus-wal compact"`)
-  } finally {
-    await wal.close()
-  }
+  })
 }
 
 function toPayload(encoding: string, data: string | undefined): Uint8Array {

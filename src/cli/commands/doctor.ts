@@ -281,14 +281,12 @@ async function checkWrites(scratch: string): Promise<Finding> {
     const wal = await openScratchLog(join(scratch, 'log'))
     // On a full disk, an append would otherwise wait for space indefinitely.
     const diskFull = new Promise((_, reject) => wal.once('pause', ({ error }) => reject(error)))
-    try {
+    return await withClosing(wal, async () => {
       const start = systemClock.monotonic()
       for (let n = 0; n < 10; n++) await Promise.race([wal.append('walrus'), diskFull])
       const ms = ((systemClock.monotonic() - start) / 10).toFixed(2)
       return { check: 'writing', verdict: 'good', text: `${ms} ms per durable append` }
-    } finally {
-      await wal.close()
-    }
+    })
   } catch (error) {
     return { check: 'writing', verdict: 'bad', text: (error as Error).message }
   }

@@ -25,7 +25,7 @@ export function tryUpcasts(
     const known = options.expectedVersion ?? versions.get(options.key)
     if (known !== undefined) versions.set(options.key, known + 1)
 
-    const tryVersion = (version: number) => trialOf(payload)?.(metadataOf(options, firstIndex + i, version))
+    const tryVersion = (version: number) => trialOf(payload)?.(expectedMetadata(options, firstIndex + i, version))
     try {
       tryVersion((known ?? 0) + 1)
     } catch (error) {
@@ -36,7 +36,7 @@ export function tryUpcasts(
   }
 }
 
-function metadataOf(options: ConditionalEntryOptions, index: number, version: number): EntryMetadata {
+function expectedMetadata(options: ConditionalEntryOptions, index: number, version: number): EntryMetadata {
   const { term = 0, timestamp = systemClock.now(), headers = {}, key, deletes } = options
   const entry: EntryMetadata = { index, term, timestamp: timestamp as number, checksum: 0 }
   if (Object.keys(headers).length > 0) entry.headers = { ...headers }

@@ -7,7 +7,6 @@ import { structured } from '../../../src/codec/encodings/structured.js'
 import { copyWal } from '../../../src/extensions/admin/copy.js'
 import { followJetStreamWal } from '../../../src/extensions/jetstream/follow.js'
 import { type JetStreamWalOptions, openJetStreamWal } from '../../../src/extensions/jetstream/open.js'
-import { JETSTREAM_UNSUPPORTED } from '../../../src/extensions/jetstream/support.js'
 import { eventually, logStreamConfig, openWriter, startServer, uniqueName } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { collectData, collectIndexes, range } from '../../helpers/log-fixture.js'
@@ -157,7 +156,7 @@ describe('openJetStreamWal()', () => {
     expect(await collectIndexes(follower.replay())).toEqual([2])
   })
 
-  it('rejects exactly the methods in JETSTREAM_UNSUPPORTED', async () => {
+  it('rejects exactly the methods that JetStream lacks', async () => {
     const wal = await open(uniqueName())
     await wal.append('a')
     expect([wal.committedIndex, wal.durableIndex]).toEqual([1, 0])
@@ -169,7 +168,8 @@ describe('openJetStreamWal()', () => {
       sync: () => wal.sync(),
       waitForDurable: () => wal.waitForDurable(1),
     }
-    const { always, quorum } = JETSTREAM_UNSUPPORTED
+    const always = ['rotate', 'segments', 'truncateAfter', 'reset']
+    const quorum = ['sync', 'waitForDurable']
     expect(Object.keys(calls).sort()).toEqual([...always, ...quorum].sort())
     for (const [call, invoke] of Object.entries(calls))
       expect((await walError((async () => invoke())(), 'WAL_UNSUPPORTED')).message).toContain(`${call}()`)

@@ -5,35 +5,19 @@ import { validHint, withHint } from '../../../checkpoints/hint.js'
 import type { Manifest } from '../../../codec/metadata/manifest.js'
 import type { FileSystem } from '../../../common/backend/file-system.js'
 import { WalError } from '../../../common/errors.js'
-import { fileModeRule } from '../../../common/options.js'
-import { rules } from '../../../common/validate.js'
-import { withFileMode } from '../../../file-system/file-mode.js'
 import { removeIfExists } from '../../../file-system/remove-file.js'
-import { privilegedFileSystem } from '../../../file-system/root.js'
 import { syncDirectory } from '../../../file-system/sync-directory.js'
 import { writeFully } from '../../../file-system/transfer.js'
 import { closedManifest } from '../../../segments/backup/staging-directory.js'
 import { CONSUMERS_NAME, segmentName } from '../../../segments/model/name.js'
 import { driveYielding } from '../../../segments/reading/window.js'
 import { withClosing } from '../../../util/promises.js'
-import { type Archive, archiveRules, type ObjectRef, objectsOf } from '../archive/archive.js'
+import { type Archive, type ObjectRef, objectsOf } from '../archive/archive.js'
 import { checkSegment, finalCrc } from '../archive/intact.js'
 import type { RestorePoint } from '../archive/object.js'
 import { lossesInPlan, type Plan, type PlannedSegment } from '../archive/plan.js'
 import { prefetch } from '../stores/store-client.js'
 import type { RestoreOptions } from '../types.js'
-
-export const downloadRules = {
-  ...archiveRules,
-  onProgress: rules.function,
-  fileMode: fileModeRule,
-  fileSystem: rules.fileSystem,
-}
-
-export function targetFileSystem({ fileSystem = privilegedFileSystem(), fileMode }: RestoreOptions): FileSystem {
-  const fs = fileSystem as FileSystem
-  return fileMode === undefined ? fs : withFileMode(fs, fileMode, () => undefined)
-}
 
 export function assertComplete(archive: Archive, plan: Plan): void {
   const [loss] = lossesInPlan(archive, plan)

@@ -35,6 +35,7 @@ import { pauseOrAbort, systemClock } from '../../../util/clock.js'
 import { keepAliveUntil } from '../../../util/keep-alive.js'
 import { withoutOverrides } from '../../../util/overrides.js'
 import { bestEffort, orUndefined, withClosing } from '../../../util/promises.js'
+import { storedChunks } from '../../admin/stored-entries.js'
 import { Archive, archiveRules, storeRule } from '../archive/archive.js'
 import type { RestorePoint } from '../archive/object.js'
 import { commonHistory, type Plan, planFullHistory, truncatePlan } from '../archive/plan.js'
@@ -42,7 +43,7 @@ import type { ArchiveStore } from '../stores/store.js'
 import { wrapStoreError } from '../stores/store-client.js'
 import type { RestoreReadModelsOptions } from '../types.js'
 import { assertComplete } from './download.js'
-import { restorePlan } from './restore.js'
+import { restore } from './restore.js'
 
 /** A part ends with the segment that takes it to this size. The whole archive may be far larger than the disk. */
 const PART_BYTES = 256 << 20
@@ -355,7 +356,7 @@ class Recovery {
     await this.#removeScratch()
     try {
       await createScratch(fileSystem, this.#scratch)
-      await restorePlan(this.#archive, directory, { fileSystem, signal }, point => this.#planPart(need, point))
+      await restore(this.#archive, directory, { fileSystem, signal, plan: point => this.#planPart(need, point) })
     } catch (error) {
       throw ioError('restoring', directory, wrapStoreError(this.#archive.client.store, error))
     }
@@ -459,18 +460,12 @@ async function assertNoDeletion(
     firstVersion === undefined ? undefined : views.find(({ keyPrefix }) => key!.startsWith(keyPrefix))
   const to = log.committedIndex
   const filterMetadata = (entry: EntryMetadata) => ownerOf(entry) !== undefined
-  const cursor = log.cursor({ live: false, from, to, raw: true, skipGaps: true, filterMetadata })
-  try {
-    for (let chunk = await cursor.next(); chunk !== undefined; chunk = await cursor.next()) {
-      signal.throwIfAborted()
-      const [deletion] = chunk
-      if (deletion === undefined) continue
-      throw invalidOption(
-        `The new read model '${ownerOf(deletion)!.name}' has no 'onDelete', but entry ${deletion.index} deletes a key whose data the archive may still have. Pass onDelete(key) to readModel(), and delete the key's rows there. Only if its tables keep nothing that must be erased, pass a function that does nothing`,
-      )
-    }
-    return to + 1
-  } finally {
-    cursor.close()
+  for await (const [deletion] of storedChunks(log, { from, to, skipGaps: true, filterMetadata })) {
+    signal.throwIfAborted()
+    if (deletion === undefined) continue
+    throw invalidOption(
+      `The new read model '${ownerOf(deletion)!.name}' has no 'onDelete', but entry ${deletion.index} deletes a key whose data the archive may still have. Pass onDelete(key) to readModel(), and delete the key's rows there. Only if its tables keep nothing that must be erased, pass a function that does nothing`,
+    )
   }
+  return to + 1
 }

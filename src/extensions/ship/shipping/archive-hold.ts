@@ -35,7 +35,8 @@ export class ArchiveHold {
   readonly #recentUploads: Upload[] = []
   /** Undefined for a follower, and until the log has claimed this archive for the first time. */
   #checkpoint: StoredHold | undefined
-  #closed: Promise<void> | undefined
+  /** After close(), settles once the checkpoint is stored or removed. */
+  closed: Promise<void> | undefined
   #release: (() => void) | undefined
   #hasResumed = false
 
@@ -52,11 +53,6 @@ export class ArchiveHold {
   get keepsErased(): boolean {
     const { retention } = this.#config.options
     return retention?.maxAgeMs === undefined || retention.refreshMs === undefined
-  }
-
-  /** After close(), settles once the checkpoint is stored or removed. */
-  get closed(): Promise<void> | undefined {
-    return this.#closed
   }
 
   /** Holds every entry until resume(). */
@@ -118,7 +114,7 @@ export class ArchiveHold {
    */
   close(hasStarted: boolean): void {
     // The checkpoint takes over before the hold in memory is released.
-    this.#closed ??= this.#checkpoint?.close({ remove: this.#checkpoint.isNew && !hasStarted })
+    this.closed ??= this.#checkpoint?.close({ remove: this.#checkpoint.isNew && !hasStarted })
     this.#release?.()
     this.#release = undefined
   }

@@ -21,15 +21,11 @@ interface LocalRetryConfig {
 /** Retries local read errors, such as EMFILE or a segment deleted meanwhile. StoreClient retries store errors. */
 export class LocalRetry {
   readonly #config: LocalRetryConfig
-  #retrying: ShipEvents['retry'][0] | undefined
+  /** The last failed attempt, until one succeeds. */
+  retrying: ShipEvents['retry'][0] | undefined
 
   constructor(config: LocalRetryConfig) {
     this.#config = config
-  }
-
-  /** The last failed attempt, until one succeeds. */
-  get retrying(): ShipEvents['retry'][0] | undefined {
-    return this.#retrying
   }
 
   async run<R>(operation: () => Promise<R>): Promise<R> {
@@ -37,7 +33,7 @@ export class LocalRetry {
     for (let attempt = 1; ; attempt++) {
       try {
         const result = await operation()
-        this.#retrying = undefined
+        this.retrying = undefined
         return result
       } catch (error) {
         signal.throwIfAborted()
@@ -51,8 +47,8 @@ export class LocalRetry {
         if (error instanceof ScanFailure && attempt >= CORRUPTION_ATTEMPTS) throw error
         if (attempt === 1 && isMissing(error)) continue
         const delayMs = backoffDelay(attempt - 1, 10, pauses.maxMs)
-        this.#retrying = { call: 'read log', error, attempt, delayMs }
-        onRetry(this.#retrying)
+        this.retrying = { call: 'read log', error, attempt, delayMs }
+        onRetry(this.retrying)
         await pauses.wait(delayMs)
       }
     }

@@ -47,7 +47,6 @@ export class Maintenance {
   /** Set after a failure until the next audit. Compacting without being able to delete would only add data. */
   #isCompactionPaused = false
   #loss: string | undefined
-  #isClockBehind = false
 
   constructor(config: MaintenanceConfig) {
     this.#config = config
@@ -84,7 +83,6 @@ export class Maintenance {
   async #run(): Promise<void> {
     const { archive, uploader, clock, maxAgeMs = Infinity, hasDeadline, objectMaxBytes } = this.#config
     this.#addUploads()
-    this.#checkClock()
 
     // The time since the last restore point counts as a clock step after a restart, and delays pruning. With a deadline,
     // an idle log therefore gets a point in every period. Both that delay and the period must fit in one hour.
@@ -102,14 +100,6 @@ export class Maintenance {
       await compact(archive, blockEnd, limits).catch(ignoreCold)
       this.#addUploads()
     }
-  }
-
-  #checkClock(): void {
-    const { uploader, log } = this.#config
-    const { futureTime } = uploader.timeline
-    if (futureTime !== undefined && !this.#isClockBehind)
-      log('warn', { recordedAt: iso(futureTime) }, 'archive has states recorded in the future')
-    this.#isClockBehind = futureTime !== undefined
   }
 
   #addUploads(): void {

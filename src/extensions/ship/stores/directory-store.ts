@@ -8,7 +8,7 @@ import { renameNoReplace } from '../../../file-system/rename-no-replace.js'
 import { syncDirectory } from '../../../file-system/sync-directory.js'
 import { ignoreCannotSync, syncParentDirectory } from '../../../file-system/sync-parent.js'
 import { readFully, writeAndClose } from '../../../file-system/transfer.js'
-import { bestEffort } from '../../../util/promises.js'
+import { bestEffort, withClosing } from '../../../util/promises.js'
 import type { ArchiveStore, StoreCallOptions, StoredObject, StoreGetOptions } from './store.js'
 import { StoreError } from './store.js'
 
@@ -74,16 +74,14 @@ class DirectoryStore implements ArchiveStore {
       signal?.throwIfAborted()
       const file = await fs.open(this.#path(name), 'read').catch(ignoreMissing)
       if (file === undefined) return this.#assertMounted()
-      try {
+      return withClosing(file, async () => {
         const { start, end } = range ?? { start: 0, end: await file.size() }
         const bytes = Buffer.allocUnsafeSlow(end - start)
         const read = await readFully(file, bytes, bytes.length, start)
         if (read < bytes.length)
           throw new StoreError('damaged', `${file.path} has ${start + read} bytes, expected at least ${end}`)
         return bytes
-      } finally {
-        await file.close()
-      }
+      })
     })
   }
 
