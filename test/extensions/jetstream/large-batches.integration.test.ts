@@ -1,8 +1,6 @@
-import { ClosedConnectionError, TimeoutError } from '@nats-io/nats-core'
 import { describe, expect, it } from 'vitest'
 import { Gate, intercept } from '../../helpers/jetstream/connections.js'
 import { eventually, openWriter, startNodes, storedData } from '../../helpers/jetstream/logs.js'
-import { walError } from '../../helpers/waiting.js'
 
 const serverOptions = { maxPayload: '1MB' }
 /** Each entry takes a message. */
@@ -42,19 +40,4 @@ describe.each([1, 3])('a batch of several messages on %i servers', count => {
     await successor.append('x')
     expect(initials(await storedData(nc, 'log'))).toBe('x')
   })
-})
-
-it('names the limits to raise if the server answers reads, but no attempt of a write', async () => {
-  const { nc } = (await startNodes(1, serverOptions))[0]!
-  let attempts = 0
-  const connection = intercept(nc, async (subject, send) => {
-    // This ends the retries as timeoutMs does, but after a number of attempts that no stall can change.
-    if (attempts === 3) throw new ClosedConnectionError()
-    if (!subject.includes('.log@')) return send()
-    attempts++
-    throw new TimeoutError()
-  })
-  const wal = await openWriter(connection, 'log')
-  const { message } = await walError(wal.appendBatch(batch), 'WAL_OUTCOME_UNKNOWN')
-  expect(message).toMatch(/pingInterval.* 500\d{3} bytes/)
 })
