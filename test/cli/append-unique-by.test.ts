@@ -43,6 +43,20 @@ it('joins several fields into the id, and stores corrections with --newest-by', 
   expect(JSON.parse(out)).toMatchObject({ key: '["n",7]', version: 2, replacesIndex: 1 })
 })
 
+it.each([
+  { first: [1, 7], second: ['1', '7'] },
+  { first: ['1', 7], second: [1, '7'] },
+])('takes $first and $second for one id, and keeps the first key', async ({ first, second }) => {
+  const sale = ([shop, number]: unknown[], revision: number) => `${JSON.stringify({ shop, number, revision })}\n`
+  const command = 'append log --encoding json --unique-by shop,number --newest-by revision'
+  await walrus(command, sale(first, 1) + sale(second, 2))
+  await walrus(command, sale(second, 1) + sale([1, '07'], 1))
+
+  const { out } = await walrus('cat log --format ndjson')
+  const entries = out.trim().split('\n')
+  expect(entries.map(line => JSON.parse(line).key)).toEqual([JSON.stringify(first), JSON.stringify(first), '[1,"07"]'])
+})
+
 it('takes a field whose name has a comma', async () => {
   expect(await walrus('append log --encoding json --unique-by a,b', '{"a,b":1}\n')).toMatchObject({ status: 0 })
 })

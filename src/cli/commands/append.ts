@@ -3,6 +3,8 @@ import { pipeline } from 'node:stream/promises'
 import { BUILT_IN_NAMES, builtIn } from '../../codec/encodings/built-in.js'
 import { bytes, json } from '../../codec/encodings/encoding.js'
 import { reasonOf, type WalError } from '../../common/errors.js'
+import { internalsOf } from '../../common/internals.js'
+import { isValidKey } from '../../common/keys.js'
 import { HAS_SCHEMA, hasFact } from '../../common/log-facts.js'
 import type { Encoding } from '../../common/types/entries.js'
 import type { AppendableWal } from '../../common/types/log.js'
@@ -143,8 +145,9 @@ async function appendLines(
   }
   const judging = id !== undefined && unterminated === undefined ? { [JUDGE_LAST_LINE]: judge } : { unterminated }
   const lines = { input: 'lines', ...judging, [REMEDIES]: COMMAND_REMEDIES } as const
+  const isKnown = (key: string) => internalsOf(wal)!.log.writer!.conditions.latest(key).index > 0
   const unique = {
-    uniqueBy: uniqueBy === undefined ? undefined : (record: unknown) => idOf(record, uniqueBy),
+    uniqueBy: uniqueBy === undefined ? undefined : (record: unknown) => idOf(record, uniqueBy, isKnown),
     // A line that was never changed may lack this field.
     newestBy: newestBy === undefined ? undefined : (record: unknown) => Object(record)[newestBy],
     timeOf: timeOf === undefined ? undefined : (record: unknown) => fieldOf(record, timeOf),
@@ -155,10 +158,23 @@ async function appendLines(
   return { output, error, lastLine }
 }
 
-/** Several fields give the same key as `JSON.stringify([shop, number])` in a program. A name can have a comma too. */
-function idOf(record: unknown, names: string): string | number {
+/**
+ * Several fields give the same key as `JSON.stringify([shop, number])` in a program, so their types must stay. But "7" and
+ * 7 are one id, as in a single field, so a key that the log has with other types comes first. A name can have a comma too.
+ */
+function idOf(record: unknown, names: string, isKnown: (key: string) => boolean): string | number {
   if (!names.includes(',') || Object.hasOwn(Object(record), names)) return fieldOf(record, names)
-  return JSON.stringify(names.split(',').map(name => fieldOf(record, name)))
+  let lists: unknown[][] = [[]]
+  for (const name of names.split(','))
+    lists = typesOf(fieldOf(record, name)).flatMap(value => lists.map(list => [...list, value]))
+  const keys = lists.map(list => JSON.stringify(list))
+  return keys.find(key => isValidKey(key) && isKnown(key)) ?? keys[0]!
+}
+
+/** The value, and then the number or text that is written in the same way. */
+function typesOf(value: unknown): unknown[] {
+  if (typeof value === 'number') return [value, String(value)]
+  return Number.isFinite(Number(value)) && String(Number(value)) === value ? [value, Number(value)] : [value]
 }
 
 function fieldOf(record: unknown, name: string): string | number {
