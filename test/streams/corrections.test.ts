@@ -51,6 +51,18 @@ describe.each(['binary', 'ndjson'] as const)('corrections in the format %s', for
     expect(totalOf(await wal.replay().toArray())).toBe(307)
   })
 
+  it('are skipped in a rerun of any export, whose other rows still count', async () => {
+    const wal = await simulatedFixtures({ format })().openAs(json<Row>())
+    const exportOf = (revision: number) => Array.from({ length: 50 }, (_, n) => row(`id-${n}`, n % 5 ? revision : 1, n))
+    for (const revision of [1, 2]) await importRows(wal, exportOf(revision))
+    for (const revision of [1, 2])
+      expect(await importRows(wal, exportOf(revision))).toMatchObject({ skippedChunks: 50 })
+
+    const mixed = exportOf(1).with(21, row('id-21', 3, 1021))
+    expect(await importRows(wal, mixed)).toMatchObject({ committedEntries: 1, skippedChunks: 49 })
+    expect(totalOf(await wal.replay().toArray())).toBe(2225)
+  })
+
   it('survive a backup, and a copy into another encoding', async () => {
     const fileSystem = new SimulatedFileSystem()
     const wal = track(await openLog('/log', { fileSystem, format, encoding: json<Row>() }))
@@ -62,6 +74,13 @@ describe.each(['binary', 'ndjson'] as const)('corrections in the format %s', for
     expect(await importRows(copy, [...CORRECTED, row('a', 4, 400)])).toMatchObject({ committedEntries: 1 })
     expect(totalOf(await copy.replay().toArray())).toBe(407)
   })
+})
+
+it('skips a repeat with reordered fields if an upcast takes the revision from the entry', async () => {
+  const encoding = json<Row>({ upcast: (value, { index }) => ({ ...(value as Row), revision: index }) })
+  const wal = track(await openMemoryWal({ encoding }))
+  await importRows(wal, [{ id: 'a', cents: 100 }])
+  expect(await importRows(wal, [{ cents: 100, id: 'a' }])).toMatchObject({ skippedChunks: 1 })
 })
 
 it('applies rotateBy to a correction', async () => {

@@ -44,9 +44,9 @@ export class NewestBy {
     const { writer, lastIndex } = this.#log
     const { key, version, term } = stored
     const timestamp = toEpochMs(entry?.timestamp ?? writer.conditions.now())
-    const next = { index: lastIndex + 1, term, timestamp, checksum: 0, key, version: version! + 1 }
+    const metadata: EntryMetadata = { index: lastIndex + 1, term, timestamp, checksum: 0, key, version: version! + 1 }
+    if (entry?.headers) metadata.headers = entry.headers
     const known = this.#revisionOf(stored.data, stored)
-    const metadata = { ...next, ...(entry?.headers && { headers: entry.headers }) }
     // Unlike the read that follows, the trial says how to mend an upcast.
     trialOf(payload)?.(metadata)
     const offered = this.#revisionOf(payload, metadata)
@@ -61,9 +61,15 @@ export class NewestBy {
     const { writer } = this.#log
     const { key, version } = latest
     // The condition fails only if the application's function has appended to this key.
-    const replaces = { key, expectedVersion: version, [REPLACES]: replacesHeader(latest, latest.data) }
+    const input = {
+      ...entry,
+      key,
+      data: payload,
+      expectedVersion: version,
+      [REPLACES]: replacesHeader(latest, latest.data),
+    }
     try {
-      return writer.admission.acceptEncoded([{ ...entry, ...replaces, data: payload }], { rotationValue }).lastIndex
+      return writer.admission.acceptEncoded([input], { rotationValue }).lastIndex
     } catch (error) {
       if ((error as WalError).code !== 'WAL_ENTRY_TOO_LARGE') throw error
       return correctionTooLarge(key!, latest.index, error)

@@ -1,5 +1,11 @@
 import { conversionCount } from '../../codec/encodings/conversion.js'
-import { acquireScratch, decodeAsStored, encodeToScratch, releaseScratch } from '../../codec/encodings/encoding.js'
+import {
+  acquireScratch,
+  decodeAsStored,
+  encodeToScratch,
+  jsonOutputOf,
+  releaseScratch,
+} from '../../codec/encodings/encoding.js'
 import { attempt, differences } from '../../codec/encodings/json-tree.js'
 import { copyOfPayload } from '../../codec/encodings/upcast-trial.js'
 import { VerbatimLine } from '../../codec/encodings/verbatim.js'
@@ -44,8 +50,8 @@ type WriterLog = LogBackend<unknown, never>
 export type Outcome = number | 'repeat' | 'unloaded' | WalError
 
 /** What the encoding and the application's functions have returned for a valid record. */
-interface Candidate extends RecordId {
-  readonly payload: Uint8Array
+interface Candidate<Payload = Uint8Array> extends RecordId {
+  readonly payload: Payload
   /** The options as they were written. */
   readonly writtenEntry: EntryOptions | undefined
   /** The options to store, which also have the spelling of the id. */
@@ -71,7 +77,9 @@ export class UniqueBy {
   readonly #times: RecordTimes | undefined
   readonly #rotateBy: RotateBy | undefined
   /** A file log compares in place. JetStream has to fetch its entries. */
-  readonly #stored: StoredEntries | undefined
+  readonly #originals: StoredEntries | undefined
+  /** Corrections lie elsewhere in the log. One reader for both would lose its place at each change between them. */
+  readonly #corrections: StoredEntries | undefined
   readonly #fetched: FetchedEntries | undefined
   readonly #fittingBytes: number
   readonly #maxEntryBytes: number
@@ -87,8 +95,9 @@ export class UniqueBy {
     this.#newestBy = options.newestBy && new NewestBy(options.newestBy, log)
     this.#times = options.timeOf && new RecordTimes(options.timeOf, log, index => this.#entryAt(index)?.timestamp)
     this.#rotateBy = rotateBy
-    this.#stored = log.storedEntries?.()
-    this.#fetched = this.#stored === undefined ? new FetchedEntries(log) : undefined
+    this.#originals = log.storedEntries?.()
+    this.#corrections = log.storedEntries?.()
+    this.#fetched = this.#originals === undefined ? new FetchedEntries(log) : undefined
     this.#fittingBytes = alwaysFittingBytes(log.writer.builder.sizeLimits)
     this.#maxEntryBytes = log.writer.builder.sizeLimits.maxEntryBytes
   }
@@ -191,7 +200,7 @@ export class UniqueBy {
     const { writer } = this.#log
 
     // An export usually repeats its rows in their earlier order, which spares the lookup.
-    const matcher = spellingOf(entry) === undefined ? this.#stored : undefined
+    const matcher = spellingOf(entry) === undefined ? this.#originals : undefined
     const next = matcher?.matchNext(key, payload)
     if (next !== undefined) return this.#repeat(next)
 
@@ -199,9 +208,15 @@ export class UniqueBy {
     if (latest.index === 0 && writtenKey !== key && writer.conditions.latest(writtenKey).index > 0)
       return this.#store({ ...candidate, key: writtenKey, entry: candidate.writtenEntry })
     if (latest.index === 0) return this.#appendNew(candidate)
-    // A correction never matches in place, and reading it would lose the place among the export's first versions.
-    if (latest.version === 1 && matcher?.match(latest.index, key, payload)) return this.#repeat(latest.index)
-    return this.#compare(candidate, latest.index)
+    // Even without a match, this reads ahead, so that the entries of the next records need no I/O.
+    const reader = latest.version === 1 ? this.#originals : this.#corrections
+    if (matcher && reader!.match(latest.index, key, payload)) return this.#repeat(latest.index)
+    const stored = this.#entryAt(latest.index, reader)
+    if (stored === undefined) return 'unloaded'
+    // This finds the place of an old export among the originals, so that its next records need no lookup.
+    const original = stored.version === 2 && !stored.data.equals(payload) ? stored.replacesIndex : undefined
+    if (original !== undefined && matcher?.match(original, key, payload)) return this.#repeat(original)
+    return this.#compare(withOwnPayload(candidate), stored)
   }
 
   #repeat(index: number): 'repeat' {
@@ -233,13 +248,9 @@ export class UniqueBy {
   }
 
   /** Compares by value, with each entry of the key. It has several after a correction, or if the application has appended to it. */
-  #compare(candidate: Candidate, latestIndex: number): Outcome {
-    const { key, entry } = candidate
-    const latest = this.#entryAt(latestIndex)
-    if (latest === undefined) return 'unloaded'
-    // It is in a scratch buffer, which the encoding overwrites.
-    const sent = copyOfPayload(candidate.payload)
-    const offer = { ...candidate, payload: sent }
+  #compare(offer: Candidate<Buffer>, latest: Entry<Buffer>): Outcome {
+    const { key, entry, payload } = offer
+    const latestIndex = latest.index
     const newestBy = this.#newestBy
 
     const isOneRecord = isLive(latest) && isReplaceable(latest)
@@ -255,15 +266,19 @@ export class UniqueBy {
     }
     if (!isLive(latest)) return deletedId(key, latestIndex)
     const advice = newestBy && (isOneRecord ? SAME_REVISION : HAS_OTHER_ENTRIES)
-    return otherData(key, latestIndex, this.#differingFields(latest, sent), advice)
+    return otherData(key, latestIndex, this.#differingFields(latest, payload), advice)
   }
 
   /** Reruns the schema last, which is slow. A newer record still needs that, because the schema may have generated its revision. */
-  #orderOf(offer: Candidate & { payload: Buffer }, stored: Entry<Buffer>): Order | 'same' | undefined {
+  #orderOf(offer: Candidate<Buffer>, stored: Entry<Buffer>): Order | 'same' | undefined {
     const { encoding } = this.#log
-    if (isSameRecord(encoding, stored, offer.payload)) return 'same'
+    if (stored.data.equals(offer.payload)) return 'same'
     const order = isReplaceable(stored) ? this.#newestBy?.compare(offer, stored) : undefined
-    if (order === 'older' || offer.converted === undefined) return order
+    if (order === 'older') return order
+    // Another revision proves other data, unless a decoder can take the revision from the entry's metadata.
+    const isOtherData = order === 'newer' && jsonOutputOf(encoding)?.hasUpcast === false
+    if (!isOtherData && isSameRecord(encoding, stored, offer.payload)) return 'same'
+    if (offer.converted === undefined) return order
     return isSameInput(encoding, stored, offer.payload, this.#unconverted(offer.converted.from)) ? 'same' : order
   }
 
@@ -287,13 +302,13 @@ export class UniqueBy {
     return Buffer.from(asCopy(() => this.#log.encoding.encode(data as never)))
   }
 
-  #entryAt(index: number): Entry<Buffer> | undefined {
-    return this.#stored?.get(index) ?? this.#fetched?.get(index)
+  #entryAt(index: number, reader = this.#originals): Entry<Buffer> | undefined {
+    return reader?.get(index) ?? this.#fetched?.get(index)
   }
 }
 
-/** The next record overwrites the scratch buffer. */
-function withOwnPayload(candidate: Candidate): Candidate {
+/** The next call of the encoder overwrites the scratch buffer. */
+function withOwnPayload(candidate: Candidate): Candidate<Buffer> {
   return { ...candidate, payload: copyOfPayload(candidate.payload) }
 }
 
