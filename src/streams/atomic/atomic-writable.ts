@@ -4,10 +4,8 @@ import { isValidKey, keyRule } from '../../common/keys.js'
 import type { AtomicWritableOptions, WalAtomicWritable } from '../../common/types/write-streams.js'
 import { checkOptions, integerOf, invalidOption, oneOf, rules, wrongType } from '../../common/validate.js'
 import { keepAliveUntil } from '../../util/keep-alive.js'
-import { acceptArraySource } from '../input/array-source.js'
-import { refuseDecodedSource } from '../input/decoded-source.js'
 import { lineRules } from '../input/line-splitter.js'
-import { checkPipe, refuseSecondSource } from '../node/consumed-source.js'
+import { checkSources } from '../input/piped-source.js'
 import { type Callback, destroyOnAbort, disposeWriteStream, failIfAborted, settle } from '../node/lifecycle.js'
 import { Writable } from '../node/node-stream.js'
 import { abortError, failUnfinished } from '../node/pipeline-failure.js'
@@ -102,10 +100,8 @@ class AtomicWritable extends Writable implements WalAtomicWritable {
       this.#input.discard(invalidInput('The idempotency key is missing, invalid or too long.'))
 
     this.#unsubscribe = destroyOnAbort(this, options.signal)
-    this.on('pipe', checkPipe).on('pipe', source => this.#addSource(source))
-    if (options.input === 'lines') refuseSecondSource(this, ONE_GENERATOR)
-    refuseDecodedSource(this, appender.log.encoding, options.input)
-    acceptArraySource(this, appender.log.encoding, options.input)
+    checkSources(this, appender.log.encoding, options.input, ONE_GENERATOR)
+    this.on('pipe', source => this.#addSource(source))
   }
 
   /** A parsed body can hold a null, for which a stream would throw. */

@@ -5,7 +5,7 @@ import { assertBatchEntries } from '../../common/batch-limits.js'
 import { type AllFields, checkEntryInput, copyEntryOptions } from '../../common/entry.js'
 import type { WalError } from '../../common/errors.js'
 import { keyRule, producerRule } from '../../common/keys.js'
-import type { Encoding, EntryInput } from '../../common/types/entries.js'
+import type { Encoding, EntryInput, EntryOptions } from '../../common/types/entries.js'
 import type { BatchChunk, LinesOptions, StreamInputOptions } from '../../common/types/write-streams.js'
 import {
   adviceForBytes,
@@ -124,11 +124,13 @@ export function toEntry<In>(
 ): EntryInput<In> {
   checkEntryInput(call, entry, hasNewestBy)
   const usesDefault = entry.key === undefined && defaultKey !== undefined
-  const { term, timestamp, headers, key, deletes } = copyEntryOptions(
-    usesDefault ? { ...entry, key: defaultKey } : entry,
-  )
-  // A spread would cost as much as the rest of this function.
-  const { data, expectedVersion } = entry
+  const options = copyEntryOptions(usesDefault ? { ...entry, key: defaultKey } : entry)
+  return inputOf(entry.data, entry.expectedVersion, options)
+}
+
+/** Lists the fields, because a spread would cost more than validating them. */
+export function inputOf<In>(data: In, expectedVersion: number | undefined, options: EntryOptions): EntryInput<In> {
+  const { term, timestamp, headers, key, deletes } = options
   return { data, expectedVersion, term, timestamp, headers, key, deletes } satisfies AllFields<EntryInput<In>>
 }
 

@@ -4,7 +4,7 @@ import type { LogReader } from '../../common/backend/log.js'
 import type { AcceptedState, AdmissionControl, LogControl } from '../../common/backend/writer.js'
 import { BatchSize } from '../../common/batch-limits.js'
 import { refusePromise } from '../../common/callbacks.js'
-import { type AllFields, checkSequence } from '../../common/entry.js'
+import { checkSequence } from '../../common/entry.js'
 import { logClosed, type WalError } from '../../common/errors.js'
 import { mixedSequences, type ProducerLease, type ProducerState, storedByEmptyBatch } from '../../common/keys.js'
 import { isFinished, isWorking } from '../../common/status.js'
@@ -18,7 +18,7 @@ import type {
 } from '../../common/types/write-streams.js'
 import { invalidOption } from '../../common/validate.js'
 import { awaitedLater } from '../../util/promises.js'
-import { producerOnSharedLog } from '../input/input.js'
+import { inputOf, producerOnSharedLog } from '../input/input.js'
 import { REMEDIES, type SplitterOptions } from '../input/line-splitter.js'
 import { checksumChunk, checksummedEntries, checksumPayload } from './input-checksum.js'
 import {
@@ -335,19 +335,10 @@ class StreamProducer<In, Result> {
 
   #encode(entries: readonly EntryInput<In>[]): EntryInput<Uint8Array>[] {
     const size = new BatchSize(this.#log.writer.builder)
-    // A spread would cost more than the checksum.
-    return entries.map(({ data, expectedVersion, term, timestamp, headers, key, deletes }) => {
-      const encoded = {
-        data: size.add(this.#log.writer.admission.encode(data), headers),
-        expectedVersion,
-        term,
-        timestamp,
-        headers,
-        key,
-        deletes,
-      }
-      return encoded satisfies AllFields<EntryInput<Uint8Array>>
-    })
+    const { admission } = this.#log.writer
+    return entries.map(entry =>
+      inputOf(size.add(admission.encode(entry.data), entry.headers), entry.expectedVersion, entry),
+    )
   }
 
   #checksum(inputs: readonly EntryInput<In>[], encoded: readonly EntryInput<Uint8Array>[], previous: number): number {
