@@ -1,5 +1,6 @@
 import { decodeAsStored, encodeBytes, encodeData, inputFor, json, lineInputOf } from '../../codec/encodings/encoding.js'
 import { differOnlyInGenerated } from '../../codec/encodings/generated.js'
+import { attempt, FAILED } from '../../codec/encodings/json-tree.js'
 import { encodeStructured, plainStructured, structuredWithoutPrototypes } from '../../codec/encodings/structured.js'
 import type { CursorOptions, LogCursor } from '../../common/backend/cursor.js'
 import type { LogBackend } from '../../common/backend/log.js'
@@ -226,7 +227,7 @@ export function isSameInput(
   if (given === undefined || given.length === 0) return false
   if (isSameRecord(encoding, stored, given)) return true
 
-  const decoder = lineInputOf(encoding) === undefined ? encoding : plainJson()
+  const decoder = lineInputOf(encoding) === undefined ? encoding : PLAIN_JSON
   if (decoder !== encoding && isFarLonger(stored.data, sent)) return false
   const decode = (bytes: Uint8Array) => decodeAsStored(decoder, Buffer.from(bytes), stored)
   const rerun = (record: unknown) => decode(encodeData(encoding, record as never))
@@ -255,23 +256,13 @@ function decoderForComparison(encoding: Encoding<never, unknown>): Encoding<neve
   const lineInput = lineInputOf(encoding)
   if (lineInput === undefined) return encoding
   // With `lossy`, different numbers can be rounded to the same value.
-  return lineInput.as === 'json' && !lineInput.lossy ? plainJson() : undefined
+  return lineInput.as === 'json' && !lineInput.lossy ? PLAIN_JSON : undefined
 }
-
-let sharedJson: Encoding<never, unknown> | undefined
 
 /** Creating an encoding costs more than comparing a record. */
-function plainJson(): Encoding<never, unknown> {
-  sharedJson ??= json()
-  return sharedJson
-}
+const PLAIN_JSON: Encoding<never, unknown> = /* @__PURE__ */ json()
 
 /** Instances of a class could differ in private fields, which no comparison sees. */
 function isPlainValue(value: unknown): boolean {
-  try {
-    plainStructured().encode(value)
-    return true
-  } catch {
-    return false
-  }
+  return attempt(() => plainStructured().encode(value)) !== FAILED
 }
