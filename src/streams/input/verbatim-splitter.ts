@@ -24,10 +24,7 @@ const MAX_REUSED_BYTES = 256 << 10
 /** Makes each line a VerbatimLine instead of a string or a parsed value. The next write() overwrites its bytes. */
 export class VerbatimSplitter extends LineSplitter {
   readonly #isJson: boolean
-  readonly #lossy: boolean
-  readonly #needsValues: boolean
-  readonly #repeatsName: VerbatimOptions['repeatsName']
-  readonly #jsonChecker: VerbatimOptions['jsonChecker']
+  readonly #options: VerbatimOptions
   /** See allocate(). */
   #reused = Buffer.alloc(0)
   #reusedBytes = 0
@@ -35,10 +32,7 @@ export class VerbatimSplitter extends LineSplitter {
   constructor(options: VerbatimOptions) {
     super(options)
     this.#isJson = options.as === 'json'
-    this.#lossy = options.lossy ?? false
-    this.#needsValues = options.needsValues ?? false
-    this.#repeatsName = options.repeatsName
-    this.#jsonChecker = options.jsonChecker
+    this.#options = options
   }
 
   override write(piece: Piece): Lines {
@@ -72,9 +66,9 @@ export class VerbatimSplitter extends LineSplitter {
     const isJson = this.#isJson
     // In Latin-1, the position of a character is that of its byte.
     const text = bytes.toString('latin1')
-    const needsValues = this.#needsValues
+    const { needsValues, jsonChecker, lossy = false } = this.#options
     const canParseText = needsValues && isAscii(bytes)
-    const checkJson = this.#jsonChecker?.(bytes)
+    const checkJson = jsonChecker?.(bytes)
 
     for (let start = 0; start < text.length; this.lineNumber++) {
       const newline = text.indexOf('\n', start)
@@ -87,7 +81,7 @@ export class VerbatimSplitter extends LineSplitter {
         this.add(line, this.#tryParse(line, json, checkJson?.(start, end) === 'plain'))
       } else {
         const verdict = isJson ? checkJson?.(start, end) : undefined
-        const isExact = verdict === 'has-long-number' && !findUnreadableNumber(text.slice(start, end), this.#lossy)
+        const isExact = verdict === 'has-long-number' && !findUnreadableNumber(text.slice(start, end), lossy)
         // The first line of text may begin with a byte order mark, which add() removes.
         const isValid = isJson ? verdict === 'plain' || isExact : this.lineNumber > 1
         this.add(line, isValid ? new VerbatimLine(line, isJson) : undefined)
@@ -111,10 +105,10 @@ export class VerbatimSplitter extends LineSplitter {
   }
 
   protected override assertExact(line: string, value: unknown, isPlain: boolean): void {
-    if (this.#repeatsName?.(line, value))
+    if (this.#options.repeatsName?.(line, value))
       throw this.invalid(
         'repeats a name within an object, and the schema would see only its last value. Remove the others',
       )
-    if (!isPlain) this.refuseNumber(findUnreadableNumber(line, this.#lossy))
+    if (!isPlain) this.refuseNumber(findUnreadableNumber(line, this.#options.lossy ?? false))
   }
 }
