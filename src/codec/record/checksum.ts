@@ -1,4 +1,4 @@
-import { crc32 } from '../bytes/crc32.js'
+import { crc32, NATIVE_MIN_BYTES } from '../bytes/crc32.js'
 import { indexSeed, writeU64 } from '../bytes/u64.js'
 import { HEADS_AT, wasmCodec } from '../bytes/wasm.js'
 import { type EntryFields, FLAG_IN_TRANSACTION, type SegmentHeader } from './format.js'
@@ -9,8 +9,7 @@ const TRANSACTION_ID_BYTES = 8
 /** Aligns the timestamp, 12 bytes further on, to 8 bytes. */
 const HEAD_AT = 4
 const DATA_AT = HEAD_AT + HEAD_BYTES
-const MAX_SHORT_PAYLOAD = 768
-const SCRATCH_BYTES = DATA_AT + TRANSACTION_ID_BYTES + MAX_SHORT_PAYLOAD
+const SCRATCH_BYTES = DATA_AT + TRANSACTION_ID_BYTES + NATIVE_MIN_BYTES
 
 /** Uses the WebAssembly scratch buffer, so that the fields and a short payload are checksummed in one call. */
 const buffer = wasmCodec?.heads.buffer ?? new ArrayBuffer(SCRATCH_BYTES)
@@ -32,7 +31,7 @@ export function entryChecksum(logSeed: number, fields: EntryFields, payload: Uin
   const inTransaction = (fields.flags & FLAG_IN_TRANSACTION) !== 0
   if (inTransaction) bytes.write(fields.transactionId!, DATA_AT, TRANSACTION_ID_BYTES, 'hex')
   const dataAt = inTransaction ? DATA_AT + TRANSACTION_ID_BYTES : DATA_AT
-  if (wasmCodec !== undefined && payload.length <= MAX_SHORT_PAYLOAD) {
+  if (wasmCodec !== undefined && payload.length <= NATIVE_MIN_BYTES) {
     bytes.set(payload, dataAt)
     const length = dataAt - HEAD_AT + payload.length
     return wasmCodec.indexedCrc(address + HEAD_AT, length, logSeed, fields.index) >>> 0
