@@ -1,13 +1,12 @@
 /* Names the holds that stop a deletion, and says how to release them. */
-import type { RetentionHold } from '../common/backend/holds.js'
+import type { Hold } from '../common/backend/holds.js'
 import { WalError } from '../common/errors.js'
 import { HOLD_RULES, type HoldKind, stops, viewOfHold, viewsOfHolds } from '../common/hold-kind.js'
 import { retiringAdvice } from '../common/view-advice.js'
-import { neededFrom } from './holds.js'
 
 const FULL_LOG_RUNBOOK = 'walrus-wal/docs/operations/runbook.md#the-log-has-reached-maxbytes'
 
-type NamedHold = Pick<RetentionHold, 'name' | 'kind' | 'lacksCheckpoint'>
+type NamedHold = Pick<Hold, 'name' | 'kind' | 'lacksCheckpoint'>
 
 /** A hold, or something else that keeps entries, such as a backup. */
 export interface Obstacle {
@@ -56,10 +55,10 @@ function summarize(holds: readonly NamedHold[], others: readonly Obstacle[] = []
 }
 
 /** The lowest hold comes first. */
-export function reportHolds(holds: readonly RetentionHold[]): HoldReport[] {
+export function reportHolds(holds: readonly Hold[]): HoldReport[] {
   const reports = withoutStandIns(holds).map(hold => {
     const { name, kind } = hold
-    return { name, kind, from: neededFrom(hold), pausesLog: stops(kind, 'limit'), ...obstacleOf(hold) }
+    return { name, kind, from: hold.neededFrom, pausesLog: stops(kind, 'limit'), ...obstacleOf(hold) }
   })
   return reports.sort((a, b) => a.from - b.from)
 }

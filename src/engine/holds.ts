@@ -1,4 +1,4 @@
-import type { HoldList, LowestHold, RetentionHold } from '../common/backend/holds.js'
+import type { Hold, HoldList, LowestHold, RetentionHold } from '../common/backend/holds.js'
 import { type Deleter, type HoldKind, stops } from '../common/hold-kind.js'
 import { hasFact, IS_EVENT_STORE } from '../common/log-facts.js'
 import { holdsFor, type ResolvedRetention } from '../common/options.js'
@@ -14,7 +14,7 @@ const MAX_POLL_MS = 100
 /** How a backend reads the holds that it has stored. */
 export interface StoredHolds {
   /** As of the last refresh. */
-  list(): RetentionHold[]
+  list(): Hold[]
   /** Reads at least the holds that stop `deleter`. */
   refresh(deleter: Deleter): Promise<void>
   /** Reads what it can without waiting, and returns whether that was everything. */
@@ -29,20 +29,21 @@ export interface HoldsConfig {
   retention?: ResolvedRetention | undefined
 }
 
-export function fixedHold(name: string, kind: HoldKind, from: number): RetentionHold {
-  return { name, kind, heldFrom: () => from }
+export function fixedHold(name: string, kind: HoldKind, from: number): Hold {
+  return { name, kind, heldFrom: from, neededFrom: from, pendingFrom: from }
 }
 
-/** The first index whose deletion is a loss for this hold. */
-export function neededFrom(hold: RetentionHold): number {
-  return hold.neededFrom?.() ?? hold.heldFrom() ?? Infinity
+/** A reader of this process and its stored checkpoint are one hold, at the lower of their positions. */
+function holdOf(reader: RetentionHold, checkpoint: Hold | undefined): Hold {
+  const { name, kind, lacksCheckpoint = false, keepsErased = false } = reader
+  const heldFrom = Math.min(reader.heldFrom() ?? Infinity, checkpoint?.neededFrom ?? Infinity)
+  const neededFrom = reader.neededFrom?.() ?? heldFrom
+  const pendingFrom = reader.pendingFrom?.() ?? neededFrom
+  const isRunning = kind === 'running-shipper' || reader.isRunning?.() === true
+  return { name, kind, lacksCheckpoint, keepsErased, heldFrom, neededFrom, pendingFrom, isRunning, reader }
 }
 
-export function isRunning(hold: Pick<RetentionHold, 'kind' | 'isRunning'>): boolean {
-  return hold.kind === 'running-shipper' || hold.isRunning?.() === true
-}
-
-function patienceFor({ kind }: RetentionHold): number {
+function patienceFor({ kind }: Hold): number {
   return kind === 'separate-shipper' ? SEPARATE_SHIPPER_PATIENCE_MS : HOLD_PATIENCE_MS
 }
 
@@ -76,46 +77,51 @@ export class Holds implements HoldList {
   }
 
   /** The holds that stop `deleter`. An event store needs every entry, unless the caller has found its `liveIndex`. */
-  list(deleter: Deleter, liveIndex?: number): RetentionHold[] {
-    const { log, retention } = this.#config
-    const holds = this.#join()
-    if (this.isEventStore) holds.push(fixedHold('aggregates()', 'event-store', liveIndex ?? log.firstIndex))
-    return holds.filter(({ kind }) => stops(kind, deleter) && (retention === undefined || holdsFor(retention, kind)))
+  list(deleter: Deleter, liveIndex?: number): Hold[] {
+    const { log, stored } = this.#config
+    for (const reader of this.readers(deleter)) reader.load?.()
+
+    const others = new Set(stored.list())
+    if (this.isEventStore) others.add(fixedHold('aggregates()', 'event-store', liveIndex ?? log.firstIndex))
+    const byName = new Map(Array.from(others, hold => [`${hold.kind} ${hold.name}`, hold]))
+    const own = this.readers(deleter).map(reader => {
+      const checkpoint = reader.checkpoint && byName.get(`${reader.kind} ${reader.name}`)
+      if (checkpoint !== undefined) others.delete(checkpoint)
+      return holdOf(reader, checkpoint)
+    })
+    return [...own, ...this.#stopping(deleter, others)]
   }
 
   /**
-   * A reader of this process and its stored checkpoint are one hold, at the lower of their positions. A consumer counts no
-   * longer once another process has taken its checkpoint, because it will stop.
+   * The readers of this process that stop `deleter`. Unlike list(), it reads no checkpoint. A consumer counts no longer once
+   * another process has taken its checkpoint, because it will stop.
    */
-  #join(): RetentionHold[] {
+  readers(deleter: Deleter): RetentionHold[] {
     const { stored } = this.#config
-    const own = [...this.#registered].filter(({ name, kind }) => kind !== 'consumer' || !stored.hasConflict?.(name))
-    const others = new Set(stored.list())
-    if (others.size === 0) return own
+    const readers = this.#stopping(deleter, this.#registered)
+    return readers.filter(({ name, kind }) => kind !== 'consumer' || !stored.hasConflict?.(name))
+  }
 
-    const byName = new Map(Array.from(others, hold => [`${hold.kind} ${hold.name}`, hold]))
-    const joined = own.map(hold => {
-      const checkpoint = hold.checkpoint && byName.get(`${hold.kind} ${hold.name}`)
-      if (checkpoint === undefined) return hold
-      others.delete(checkpoint)
-      return { ...hold, heldFrom: () => Math.min(hold.heldFrom() ?? Infinity, neededFrom(checkpoint)) }
-    })
-    return [...joined, ...others]
+  #stopping<H extends Pick<Hold, 'kind'>>(deleter: Deleter, holds: Iterable<H>): H[] {
+    const { retention } = this.#config
+    return [...holds].filter(
+      ({ kind }) => stops(kind, deleter) && (retention === undefined || holdsFor(retention, kind)),
+    )
   }
 
   /** The holds that stop `deleter` and need an entry at or before `index`. */
-  needing(deleter: Deleter, index: number): RetentionHold[] {
-    return this.list(deleter).filter(hold => neededFrom(hold) <= index)
+  needing(deleter: Deleter, index: number): Hold[] {
+    return this.list(deleter).filter(hold => hold.neededFrom <= index)
   }
 
   /** The first index that `deleter` keeps while there is space, or Infinity. */
   heldFrom(deleter: Deleter): number {
-    return minimum(this.list(deleter).map(hold => hold.heldFrom() ?? Infinity))
+    return minimum(this.list(deleter).map(hold => hold.heldFrom))
   }
 
   /** The first index whose deletion is a loss, or Infinity. */
   neededFrom(deleter: Deleter): number {
-    return minimum(this.list(deleter).map(neededFrom))
+    return minimum(this.list(deleter).map(hold => hold.neededFrom))
   }
 
   /** Brings list() up to date with the holds that other processes have stored. */
@@ -128,23 +134,22 @@ export class Holds implements HoldList {
     return this.#config.stored.refreshSync?.() ?? false
   }
 
-  /** Whether a checkpoint that has been loaded may not be durable. Asking for a hold's index loads its checkpoint. */
+  /** Whether a checkpoint that has been loaded may not be durable. list() loads the checkpoints. */
   get needsSync(): boolean {
-    return this.list('keepHeld').some(hold => hold.checkpoint?.needsSync)
+    return this.readers('keepHeld').some(hold => hold.checkpoint?.needsSync)
   }
 
   /** Makes the loaded checkpoints durable, one at a time, because each needs a file descriptor. */
   async sync(): Promise<void> {
-    for (const { checkpoint } of this.list('keepHeld')) if (checkpoint?.needsSync) await checkpoint.sync()
+    for (const { checkpoint } of this.readers('keepHeld')) if (checkpoint?.needsSync) await checkpoint.sync()
   }
 
   /** Where `keepHeld: true` stops. Callers truncate up to the result, so it rests only on durable checkpoints. */
   async confirmLowest(liveIndex?: number): Promise<LowestHold | undefined> {
     if (!this.refreshSync()) await this.refresh('keepHeld')
     let lowest: LowestHold | undefined
-    for (const hold of this.list('keepHeld', liveIndex)) {
-      const from = hold.heldFrom() ?? Infinity
-      if (from < (lowest?.from ?? Infinity)) lowest = { name: hold.name, kind: hold.kind, from }
+    for (const { name, kind, heldFrom: from } of this.list('keepHeld', liveIndex)) {
+      if (from < (lowest?.from ?? Infinity)) lowest = { name, kind, from }
     }
     if (!this.needsSync) return lowest
     await this.sync()
@@ -160,11 +165,11 @@ export class Holds implements HoldList {
    * Gives the readers that are `behind` a moment to catch up, unless one of them is known not to run. Handlers and other
    * processes take real time, whichever clock the log has.
    */
-  async waitForRunning(behind: () => RetentionHold[]): Promise<void> {
+  async waitForRunning(behind: () => Hold[]): Promise<void> {
     const startedAt = systemClock.monotonic()
     for (let delayMs = 1; ; delayMs = Math.min(2 * delayMs, MAX_POLL_MS)) {
       const holds = behind()
-      if (holds.length === 0 || !holds.every(hold => hold.isRemote || isRunning(hold))) return
+      if (holds.length === 0 || !holds.every(hold => hold.isRemote || hold.isRunning)) return
       if (systemClock.monotonic() - startedAt >= minimum(holds.map(patienceFor))) return
       await pauseOrAbort(systemClock, delayMs)
       if (holds.some(hold => hold.isRemote)) await this.refresh('truncateBefore')

@@ -1,15 +1,12 @@
-import type { RetentionHold } from '../common/backend/holds.js'
+import type { Hold } from '../common/backend/holds.js'
 import { HOLD_RULES, viewOfHold } from '../common/hold-kind.js'
 import { isListed, type ResolvedRetention } from '../common/options.js'
 import type { Logger } from '../common/types/opening.js'
 import type { Clock } from '../util/clock.js'
 import type { EventPublisher } from './event-publisher.js'
-import { isRunning } from './holds.js'
 
 /** A hold counts as advancing for this long after it has moved. A paused log looks at it at least every 5 s. */
 const ADVANCING_MS = 10_000
-
-type ReportedHold = Pick<RetentionHold, 'name' | 'kind' | 'isRunning' | 'onHeld'>
 
 /** The warnings and events of retention, for every backend. */
 export class RetentionReports {
@@ -64,27 +61,27 @@ export class RetentionReports {
    * Reports a hold that has grown. `maxBytes` is the space that the log can use. `onlyPauses` says that using it up
    * neither drops entries nor fills the disk.
    */
-  held(hold: ReportedHold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
+  held(hold: Hold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
     this.#logHeld(hold, heldBytes, maxBytes, onlyPauses)
     this.#publisher.publishEvent('held', { consumer: hold.name, heldBytes, maxBytes })
-    hold.onHeld?.({ heldBytes, maxBytes })
+    hold.reader?.onHeld?.({ heldBytes, maxBytes })
   }
 
   /** For a hold that has not grown. Warns once if its last report was routine, and it has stalled since. */
-  stillHeld(hold: ReportedHold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
+  stillHeld(hold: Hold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
     if (this.#unwarned.has(hold.name) && !this.#isRoutine(hold)) this.#logHeld(hold, heldBytes, maxBytes, onlyPauses)
   }
 
   /** A consumer that is neither running nor listed is probably retired, so it gets no time for its first advance. */
-  isExpected(hold: ReportedHold): boolean {
-    return isRunning(hold) || isListed(this.#options, viewOfHold(hold.name) ?? hold.name)
+  isExpected(hold: Hold): boolean {
+    return hold.isRunning || isListed(this.#options, viewOfHold(hold.name) ?? hold.name)
   }
 
-  #isRoutine(hold: ReportedHold): boolean {
+  #isRoutine(hold: Hold): boolean {
     return this.isHoldAdvancing || (this.isLagRecent && this.isExpected(hold))
   }
 
-  #logHeld(hold: ReportedHold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
+  #logHeld(hold: Hold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
     const [logger, fields] = [this.#logger, { ...this.#logFields, consumer: hold.name, heldBytes, maxBytes }]
     if (hold.kind === 'shipper') {
       // Without a logger, `error` is what a process warning shows.

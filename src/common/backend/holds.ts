@@ -20,24 +20,40 @@ export interface HoldList {
   readonly isEventStore: boolean
   /** Holds the live events from now on. The log stores that fact only later, or not at all on a full disk. */
   markEventStore(): void
-  list(deleter: Deleter, liveIndex?: number): RetentionHold[]
+  list(deleter: Deleter, liveIndex?: number): Hold[]
   refresh(deleter: Deleter): Promise<void>
   refreshSync(): boolean
   confirmLowest(liveIndex?: number): Promise<LowestHold | undefined>
-  waitForRunning(behind: () => RetentionHold[]): Promise<void>
+  waitForRunning(behind: () => Hold[]): Promise<void>
 }
 
-/** A reader that a deletion may have to wait for. */
-export interface RetentionHold {
+interface HoldIdentity {
   /** The name under which errors and events report the hold. */
   readonly name: string
   readonly kind: HoldKind
   /** Set if the hold stands in for a consumer that is listed in `retention.holdForConsumers` but has no checkpoint. */
   readonly lacksCheckpoint?: boolean
-  /** Set if another process moves the hold. Nothing tells whether that process is running. */
-  readonly isRemote?: boolean
   /** Set by a shipper whose archive never forgets erased entries. */
   readonly keepsErased?: boolean
+}
+
+/** What a reader needed when `Holds` listed it. It is plain data, so list the holds again after any wait. */
+export interface Hold extends HoldIdentity {
+  /** These three are the answers of `RetentionHold`, or Infinity if it needs no entry. */
+  readonly heldFrom: number
+  readonly neededFrom: number
+  readonly pendingFrom: number
+  readonly isRunning?: boolean
+  /** Set if another process moves the hold. Nothing tells whether that process is running. */
+  readonly isRemote?: boolean
+  /** Set if the reader is in this process. */
+  readonly reader?: RetentionHold
+}
+
+/** A reader in this process that a deletion may have to wait for. */
+export interface RetentionHold extends HoldIdentity {
+  /** Set on the stand-in for a checkpoint that has not been read. Registers the real hold, and releases this one. */
+  load?(): void
   /** The first index to keep, or undefined for none. Called on every retention pass. */
   heldFrom(): number | undefined
   /** Replaces heldFrom() while a write lacks space, if that keeps some entries only as a precaution. */
@@ -58,7 +74,7 @@ export interface RetentionHold {
   onHeld?(held: Omit<HeldInfo, 'consumer'>): void
 }
 
-export interface LowestHold extends Pick<RetentionHold, 'name' | 'kind'> {
+export interface LowestHold extends Pick<Hold, 'name' | 'kind'> {
   /** The first index to keep. */
   readonly from: number
 }

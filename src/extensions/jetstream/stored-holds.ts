@@ -1,6 +1,6 @@
 import { markedHolds, unstartedHold } from '../../checkpoints/marks.js'
 import { isConsumerName } from '../../checkpoints/name.js'
-import type { RetentionHold } from '../../common/backend/holds.js'
+import type { Hold } from '../../common/backend/holds.js'
 import { type Deleter, holdKind, stops, viewHoldName } from '../../common/hold-kind.js'
 import { listedConsumers, type ResolvedRetention } from '../../common/options.js'
 import { fixedHold, type StoredHolds } from '../../engine/holds.js'
@@ -42,7 +42,7 @@ export class BucketHolds implements StoredHolds {
     })
   }
 
-  list(): RetentionHold[] {
+  list(): Hold[] {
     const { store, checkpoints, clock, retention } = this.#config
     const { control } = store.state
     const needed = checkpoints.neededIndexes(control)

@@ -1,4 +1,4 @@
-import type { RetentionHold } from '../../common/backend/holds.js'
+import type { Hold, RetentionHold } from '../../common/backend/holds.js'
 import { reasonOf } from '../../common/errors.js'
 import { HOLD_KINDS, HOLD_RULES, stops } from '../../common/hold-kind.js'
 import type { ResolvedRetention } from '../../common/options.js'
@@ -136,9 +136,8 @@ export class RetentionManager {
     const hurrying = this.holds.hurry(index)
     if (hurrying.length > 0) await this.#withPatience(Promise.all(hurrying))
 
-    const lagging = () => this.holds.needing('compact', index)
-    // The list is made again, because a hold that loads its checkpoint on first use has replaced itself.
-    if (lagging().length > 0) await this.#withPatience(Promise.allSettled(lagging().map(async hold => hold.flush?.())))
+    const flushing = this.holds.needing('compact', index).map(async ({ reader }) => reader?.flush?.())
+    if (flushing.length > 0) await this.#withPatience(Promise.allSettled(flushing))
     await this.holds.sync()
   }
 
@@ -167,7 +166,7 @@ export class RetentionManager {
   /** Called after each rotation. */
   sealed(segment: Segment): void {
     this.#host.ages?.sealed(segment, this.#host.segments().at(-1)!)
-    if (this.#options !== undefined) for (const hold of this.holds.list('limit')) hold.onRotate?.()
+    if (this.#options !== undefined) for (const hold of this.holds.readers('limit')) hold.onRotate?.()
     this.check()
   }
 
@@ -316,7 +315,7 @@ export class RetentionManager {
 
   /** A failed checkpoint is reported to its consumer. */
   #flushHolds(): Promise<unknown> {
-    return Promise.allSettled(this.holds.list('limit').map(async hold => hold.flush?.()))
+    return Promise.allSettled(this.holds.readers('limit').map(async hold => hold.flush?.()))
   }
 
   #withPatience(promise: Promise<unknown>): Promise<boolean> {
@@ -358,7 +357,7 @@ export class RetentionManager {
     await ages?.update()
     await this.#refreshHolds()
     await usage.measure()
-    if (this.holds.list('limit').length > 0) {
+    if (this.holds.readers('limit').length > 0) {
       const free = (await orUndefined(freeBytes?.())) ?? Infinity
       this.#warnings.warn(this.#options!, this.#expired(), free)
     }
@@ -397,7 +396,7 @@ export class RetentionManager {
     if (oldest === undefined) return false
     if (this.holds.needsSync && !(await this.#syncCheckpoints())) return false
     if (!oldest.sealed) await writer.sealForRemoval()
-    let loss: { firstIndex: number; lastIndex: number; holds: RetentionHold[] } | undefined
+    let loss: { firstIndex: number; lastIndex: number; holds: Hold[] } | undefined
     const hasRemoved = await writer.removeSegments(() => {
       const last = this.#removable()
       loss = last && {

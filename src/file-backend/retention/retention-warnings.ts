@@ -1,6 +1,5 @@
-import type { RetentionHold } from '../../common/backend/holds.js'
 import type { ResolvedRetention } from '../../common/options.js'
-import { type Holds, neededFrom } from '../../engine/holds.js'
+import type { Holds } from '../../engine/holds.js'
 import type { RetentionReports } from '../../engine/retention-reports.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { bisect } from '../../util/arrays.js'
@@ -17,7 +16,7 @@ export class RetentionWarnings {
   /** Whether every hold that needed a sealed segment was running or listed, as of the last call of warn(). */
   areLaggingExpected = false
   readonly #host: WarningsHost
-  readonly #reportedBytes = new WeakMap<RetentionHold, number>()
+  readonly #reportedBytes = new WeakMap<object, number>()
 
   constructor(host: WarningsHost) {
     this.#host = host
@@ -35,25 +34,18 @@ export class RetentionWarnings {
     const segments = this.#host.segments()
     const maxBytes = Math.min(limits.maxBytes, this.bytesFrom(segments, 0) + freeBytes)
     const onlyPauses = whenFull === 'pause' && maxBytes === limits.maxBytes
-    const readers = this.#readers()
+    const readers = holds.list('limit').filter(({ kind }) => kind !== 'write-stream')
     const lagging = holds.needing('limit', segments.at(-1)!.firstIndex - 1)
     this.areLaggingExpected = lagging.every(hold => hold.kind === 'write-stream' || reports.isExpected(hold))
     reports.observeHolds(holds.neededFrom('limit'), lagging.length > 0)
     for (const hold of readers) {
-      const reportedBytes = this.#reportedBytes.get(hold) ?? 0
-      const neededBytes = this.bytesFrom(segments.slice(0, -1), neededFrom(hold))
+      const reportedBytes = this.#reportedBytes.get(hold.reader ?? hold) ?? 0
+      const neededBytes = this.bytesFrom(segments.slice(0, -1), hold.neededFrom)
       const isLarge = neededBytes >= maxBytes / 2
-      const heldBytes = isLarge ? neededBytes : this.bytesFrom(expired, hold.heldFrom() ?? Infinity)
-      this.#reportedBytes.set(hold, heldBytes)
+      const heldBytes = isLarge ? neededBytes : this.bytesFrom(expired, hold.heldFrom)
+      this.#reportedBytes.set(hold.reader ?? hold, heldBytes)
       if (heldBytes > reportedBytes) reports.held(hold, heldBytes, maxBytes, onlyPauses)
       else if (heldBytes > 0) reports.stillHeld(hold, heldBytes, maxBytes, onlyPauses)
     }
-  }
-
-  /** A hold that loads its checkpoint on first use replaces itself, so each is asked before the list is made. */
-  #readers(): RetentionHold[] {
-    const { holds } = this.#host
-    holds.heldFrom('limit')
-    return holds.list('limit').filter(({ kind }) => kind !== 'write-stream')
   }
 }

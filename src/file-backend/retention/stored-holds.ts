@@ -6,7 +6,7 @@ import { isConsumerName } from '../../checkpoints/name.js'
 import { createFormat } from '../../codec/create-format.js'
 import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { FileSystem } from '../../common/backend/file-system.js'
-import type { RetentionHold } from '../../common/backend/holds.js'
+import type { Hold } from '../../common/backend/holds.js'
 import type { SnapshotMetadata } from '../../common/backend/snapshot-medium.js'
 import { type Deleter, holdKind, stops, viewHoldName } from '../../common/hold-kind.js'
 import { firstUnprocessed } from '../../common/position.js'
@@ -37,7 +37,7 @@ export class DirectoryHolds implements StoredHolds {
   readonly #config: DirectoryHoldsConfig
   readonly #consumers: string
   readonly #stores: StoreHolds
-  #readers: RetentionHold[] = []
+  #readers: Hold[] = []
 
   constructor(config: DirectoryHoldsConfig) {
     const { fs, directory } = config
@@ -49,7 +49,7 @@ export class DirectoryHolds implements StoredHolds {
     })
   }
 
-  list(): RetentionHold[] {
+  list(): Hold[] {
     return [...this.#readers, ...this.#stores.holds]
   }
 
@@ -76,7 +76,7 @@ export class DirectoryHolds implements StoredHolds {
     }
   }
 
-  #readersAmong(files: readonly string[]): RetentionHold[] {
+  #readersAmong(files: readonly string[]): Hold[] {
     const { clock, log, isWriter } = this.#config
     const marked = markedHolds(files, clock.now(), log)
     if (isWriter) return marked
@@ -85,7 +85,7 @@ export class DirectoryHolds implements StoredHolds {
   }
 
   /** An unreadable checkpoint holds the entire log. */
-  #readCheckpoint(name: string): RetentionHold[] {
+  #readCheckpoint(name: string): Hold[] {
     const { fs, log } = this.#config
     const found = readCheckpoint(fs, `${this.#consumers}/${name}`)
     if (found.kind === 'missing' || (found.kind === 'ok' && found.logId !== log.logId)) return []

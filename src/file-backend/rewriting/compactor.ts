@@ -1,13 +1,12 @@
 import { basename } from 'node:path'
 import type { FileSystem } from '../../common/backend/file-system.js'
-import type { RetentionHold } from '../../common/backend/holds.js'
+import type { Hold } from '../../common/backend/holds.js'
 import { isErased } from '../../common/erased.js'
 import { interruptedByTruncation, WalError } from '../../common/errors.js'
 import type { IndexBounds } from '../../common/keys.js'
 import type { Logger } from '../../common/types/opening.js'
 import type { CompactOptions, CompactReport } from '../../common/types/reports.js'
 import { describeHolds } from '../../engine/hold-advice.js'
-import { neededFrom } from '../../engine/holds.js'
 import { isMissing } from '../../file-system/errno.js'
 import { ioError } from '../../file-system/io-error.js'
 import { erasingMarkerName } from '../../segments/model/name.js'
@@ -147,12 +146,12 @@ class Compaction {
     const { store, watermarks } = writer
     await abortable(writer.syncCommitted(), this.#signal)
     await abortable(retention.settleHolds(watermarks.durableIndex), this.#signal)
-    const holds = retention.holds.list('compact')
-    const plan = await this.#inWriteQueue((): Plan => {
+    const { plan, holds } = await this.#inWriteQueue(() => {
+      const holds = retention.holds.list('compact')
       const { firstIndex, compactedIndex } = store
       const { durableIndex } = watermarks
       const upTo = Math.min(durableIndex, this.#options.upTo ?? minimum(holds.map(lastReleased)))
-      return { firstIndex, durableIndex, upTo, compactedIndex }
+      return { plan: { firstIndex, durableIndex, upTo, compactedIndex }, holds }
     })
     const heldBy = this.#options.upTo === undefined ? await this.#findHolds(holds, plan) : []
     await this.#host.states.erase(this.#signal)
@@ -310,12 +309,12 @@ class Compaction {
   }
 
   /** Names the holds that keep deleted or truncated entries from being erased. */
-  async #findHolds(holds: readonly RetentionHold[], { firstIndex, durableIndex, compactedIndex }: Plan) {
+  async #findHolds(holds: readonly Hold[], { firstIndex, durableIndex, compactedIndex }: Plan) {
     const { writer } = this.#host
     const { segments } = writer.store
     const unapplied = { firstIndex: Math.max(firstIndex, compactedIndex + 1), lastIndex: durableIndex }
     const countDeleted = async (asOf: number) => (await this.#findDeleted(unapplied, asOf)).size
-    const holding: RetentionHold[] = []
+    const holding: Hold[] = []
     let total: number | undefined
     for (const hold of holds.toSorted((a, b) => lastReleased(a) - lastReleased(b))) {
       const released = lastReleased(hold)
@@ -350,8 +349,8 @@ class Compaction {
 }
 
 /** The last index that a hold no longer needs. Erasure does not wait for what it keeps as a precaution. */
-function lastReleased(hold: RetentionHold): number {
-  return neededFrom(hold) - 1
+function lastReleased(hold: Hold): number {
+  return hold.neededFrom - 1
 }
 
 function cannotErase(directory: string): WalError {

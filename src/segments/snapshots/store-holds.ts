@@ -1,4 +1,4 @@
-import type { RetentionHold } from '../../common/backend/holds.js'
+import type { Hold } from '../../common/backend/holds.js'
 import type { SnapshotMetadata } from '../../common/backend/snapshot-medium.js'
 import { fixedHold } from '../../engine/holds.js'
 import { SNAPSHOTS_NAME } from '../model/name.js'
@@ -15,7 +15,7 @@ export interface StoreReader {
 /** The holds of the stores of snapshotStore() in a log. Such a store has no checkpoint, so its snapshots are its hold. */
 export class StoreHolds {
   /** As of the last refresh(). */
-  holds: RetentionHold[] = []
+  holds: Hold[] = []
   readonly #reader: StoreReader
   /** By path. A snapshot never changes, and checking one reads all of it. */
   #intact = new Map<string, SnapshotMetadata>()
@@ -27,7 +27,7 @@ export class StoreHolds {
   /** Leaves out a store whose entries are already deleted, because the remaining ones cannot help it. */
   async refresh(stores: readonly string[], log: LogExtent): Promise<void> {
     const intact = new Map<string, SnapshotMetadata>()
-    const holds: RetentionHold[] = []
+    const holds: Hold[] = []
     for (const store of stores) {
       const snapshots = await this.#reader.list(store)
       const usable: UsableSnapshot[] = []
