@@ -26,7 +26,6 @@ import {
   rules,
   show,
   toEpochMs,
-  USE_ATOMIC_WRITABLE,
   wrongType,
 } from './validate.js'
 
@@ -92,10 +91,7 @@ export function checkEntryInput(
     if (name === 'data' || Object.hasOwn(conditionalEntryRules, name)) continue
     if ('index' in entry && Object.hasOwn(ASSIGNED_FIELDS, name)) continue
     const known = Object.keys(conditionalEntryRules).join(', ')
-    const advice = name === 'idempotencyKey' ? `. ${USE_ATOMIC_WRITABLE}.` : ''
-    throw invalidOption(
-      `An entry of ${call} has the unknown property '${name}'. Valid properties: data, ${known}${advice}`,
-    )
+    throw invalidOption(`An entry of ${call} has the unknown property '${name}'. Valid properties: data, ${known}`)
   }
 }
 

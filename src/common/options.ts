@@ -147,20 +147,12 @@ export const walRules = {
   slowSyncMs: rules.timeout,
 }
 
-/** Databases have such an option, under either spelling. Whoever only removed it would take the writer's lock. */
-export function refuseReadOnly(call: string, options: object | undefined, follower = 'followWal()'): void {
-  const name = Object.keys(options ?? {}).find(name => name === 'readOnly' || name === 'readonly')
-  if (name === undefined) return
-  throw invalidOption(`${call} has no option '${name}'. To read a log without writing to it, use ${follower}`)
-}
-
 /** Validates options and applies defaults. Throws WAL_INVALID_OPTION, or TypeError for a wrong type. */
 export function resolveOptions<In, Out>(
   input: WalOptions & { encoding?: Encoding<In, Out> },
   defaultEncoding: Encoding<In, Out>,
   call = 'openWal()',
 ) {
-  refuseReadOnly(call, input)
   checkOptions(call, input, walRules)
   const { encoding = defaultEncoding, startIndex = 1, createIfMissing = true, recovery = 'tolerate-torn-tail' } = input
   const { timeoutMs = 30_000, maxEntries = 1000 } = input.transaction ?? {}

@@ -179,15 +179,6 @@ export function adviceForBytes(value: unknown): string {
   return ArrayBuffer.isView(value) ? `. ${USE_LINES}` : ''
 }
 
-export const USE_ATOMIC_WRITABLE = 'Use atomicWritable() to store an input whole and once'
-
-/** Like checkOptions(), for a call that appends. Users look for an idempotency key in each of them. */
-export function checkAppendOptions<O>(call: string, options: O, ruleSet: NoInfer<RulesFor<O>>): void {
-  if (isObject(options) && 'idempotencyKey' in options)
-    throw invalidOption(`${call} has no option 'idempotencyKey'. ${USE_ATOMIC_WRITABLE}.`)
-  checkOptions(call, options, ruleSet)
-}
-
 function checkAll(call: string, options: object, ruleSet: OptionRules, parent?: string, advice = ''): void {
   const named = (name: string) => (parent === undefined ? name : `${parent}.${name}`)
   for (const name of Object.keys(options)) {

@@ -2,8 +2,6 @@ import { describe, expect, test } from 'vitest'
 import { json, text } from '../../src/codec/encodings/encoding.js'
 import type { Wal } from '../../src/common/types/log.js'
 import { inspectWal } from '../../src/extensions/admin/inspect.js'
-import { openJetStreamWal } from '../../src/extensions/jetstream/open.js'
-import { shareWal } from '../../src/extensions/shared/share.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import { followWal } from '../../src/file-backend/follow.js'
 import { openWal } from '../../src/file-backend/open.js'
@@ -179,19 +177,4 @@ test('appendTo() rejects a follower with WAL_READ_ONLY', async () => {
   expect(() => appendTo(follower)).toThrow(expect.objectContaining({ code: 'WAL_READ_ONLY' }))
   await follower.close()
   await wal.close()
-})
-
-test.each([
-  ['openWal()', 'followWal()', (options: object) => openWal('/other', options)],
-  ['shareWal()', 'followWal()', (options: object) => shareWal('/other', options)],
-  ['openJetStreamWal()', 'followJetStreamWal()', (options: object) => openJetStreamWal({} as never, 'other', options)],
-])('%s points to %s if it is asked for a read-only log', async (call, follower, open) => {
-  for (const name of ['readOnly', 'readonly']) {
-    await expect(open({ [name]: true })).rejects.toMatchObject({
-      code: 'WAL_INVALID_OPTION',
-      message: expect.stringContaining(
-        `${call} has no option '${name}'. To read a log without writing to it, use ${follower}`,
-      ),
-    })
-  }
 })

@@ -9,7 +9,6 @@ import type { Encoding, EntryInput, EntryOptions } from '../../common/types/entr
 import type { BatchChunk, LinesOptions, StreamInputOptions } from '../../common/types/write-streams.js'
 import {
   adviceForBytes,
-  checkAppendOptions,
   checkOptions,
   invalidOption,
   oneOf,
@@ -44,7 +43,7 @@ const chunkRules = {
 }
 
 export function checkInputOptions(call: string, options: StreamInputOptions): void {
-  checkAppendOptions(call, options, options?.input === 'lines' ? lineInputRules : inputRules)
+  checkOptions(call, options, options?.input === 'lines' ? lineInputRules : inputRules)
   const { input, rotateBy } = options
   if (rotateBy !== undefined && (input as string) === 'batch')
     throw invalidOption(`${call} cannot use 'rotateBy' with input: 'batch', because a batch never spans segments`)
