@@ -100,7 +100,7 @@ export function namesSuite(connect: (path: string) => Database): void {
     await wal.truncateAfter(2).then(() => wal.truncateBefore(2, { keepHeld: false }))
     await expect(build('one', ['a'])).rejects.toThrow("'one' is at entry")
     await expect(build('two', ['b'])).rejects.toThrow(
-      /'two' needs entry 1.*archive.*#adopting-a-filled-table.*from: 'start'/,
+      /'two' needs entry 1.*#recover-a-view.*#adopting-a-filled-table.*from: 'start'/,
     )
   })
 

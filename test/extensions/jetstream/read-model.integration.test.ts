@@ -81,7 +81,7 @@ it("fails a follower's view that needs entries which retention has deleted", asy
 
   const empty = host().view(await openFollower(nats.nc, name))
   errors.push(await walError(empty.run(), 'WAL_TRUNCATED'), await walError(empty.catchUp(), 'WAL_TRUNCATED'))
-  for (const { message } of errors) expect(message).toContain('#on-jetstream')
+  for (const { message } of errors) expect(message).toContain('#recover-a-view')
 })
 
 it('does not report a follower as caught up while it closes', async () => {
@@ -178,7 +178,7 @@ it('fails only on the hosts whose files need deleted entries', async () => {
     for (const call of [model.run, model.catchUp, () => wal.waitForProcessed('view', 3)]) {
       const error = await walError(call(), 'WAL_TRUNCATED')
       expect([error.lost, health(wal).ok]).toEqual(['before', false])
-      expect(error.message).toContain('#on-jetstream')
+      expect(error.message).toContain('#recover-a-view')
       expect(error.message).not.toMatch(/archive|backup\.md|from: 'start'/)
     }
     await wal.close()
@@ -228,7 +228,7 @@ it.each(['files', 'JetStream'])('tells a reader that is behind to keep its index
   const projecting = () => project(copy, 'server', { readPosition: () => position, apply: () => false })
   for (const call of [view(copy).run, view(copy).catchUp, projecting]) {
     const { message, index } = await walError(call(), 'WAL_TRUNCATED')
-    expect(message).toMatch(/is at entry 3 .* ends at 5.*#continue-in-a-copy-of-the-log/)
+    expect(message).toMatch(/is at entry 3 .* ends at 5.*#recover-a-view/)
     expect([index, /archive|backup\.md/.test(message)]).toEqual([3, backend === 'files'])
   }
 
