@@ -95,15 +95,10 @@ export const fileModeRule: OptionRule = {
     Number.isInteger(value) && Number(value) >= 0 && Number(value) <= 0o777 && (Number(value) & 0o600) === 0o600,
 }
 
-/** Segments are a sixteenth of it, and smaller ones would consist mostly of headers and index files. */
-const maxBytesRule: OptionRule = {
-  ...integerOf(256 << 10),
-  advice: 'Use at least 256 KiB, because one segment with its index files can fill a smaller log',
-}
-
 const retentionRules = {
   maxSegments: integerOf(1),
-  maxBytes: maxBytesRule,
+  // Segments are a sixteenth of it, and smaller ones would consist mostly of headers and index files.
+  maxBytes: integerOf(256 << 10),
   maxAgeMs: integerOf(1),
   holdForConsumers: holdRule,
   whenFull: oneOf('pause', 'drop-oldest'),
@@ -125,11 +120,7 @@ export const walRules = {
   ...sharedRules,
   segmentMaxBytes: integerOf(1, SEGMENT_BYTES_LIMIT),
   compression: oneOf('none', 'gzip'),
-  rotation: {
-    ...optionsOf({ maxEntries: integerOf(1), maxAgeMs: integerOf(1), trigger: triggerRule }),
-    advice:
-      'To rotate by size, use segmentMaxBytes, outside of rotation. To rotate at a record, use rotateBy of writable()',
-  },
+  rotation: optionsOf({ maxEntries: integerOf(1), maxAgeMs: integerOf(1), trigger: triggerRule }),
   retention: optionsOf(retentionRules),
   highWaterMark: integerOf(1),
   reserveBytes: integerOf(0, 1 << 30),

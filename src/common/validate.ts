@@ -11,8 +11,6 @@ export interface OptionRule {
   readonly isType: (value: unknown) => boolean
   /** A false result raises WAL_INVALID_OPTION. */
   readonly isValid?: (value: unknown) => boolean
-  /** A sentence that follows the message for an invalid value, or for an unknown option in `options`. */
-  readonly advice?: string
   readonly required?: true
   /** The option limits which keys are read. Undefined is an error, so that a missing id cannot read everyone's. */
   readonly isScope?: true
@@ -157,7 +155,7 @@ function hasRequired(ruleSet: OptionRules): boolean {
 
 /** Validates a positional argument. */
 export function checkArgument(call: string, name: string, value: unknown, rule: OptionRule): void {
-  const message = () => `Argument '${name}' of ${call} ${violation(value, rule)}${adviceOf(rule)}`
+  const message = () => `Argument '${name}' of ${call} ${violation(value, rule)}`
   if (!rule.isType(value)) throw wrongType(message())
   if (rule.isValid && !rule.isValid(value)) throw invalidOption(message())
 }
@@ -179,15 +177,13 @@ export function adviceForBytes(value: unknown): string {
   return ArrayBuffer.isView(value) ? `. ${USE_LINES}` : ''
 }
 
-function checkAll(call: string, options: object, ruleSet: OptionRules, parent?: string, advice = ''): void {
+function checkAll(call: string, options: object, ruleSet: OptionRules, parent?: string): void {
   const named = (name: string) => (parent === undefined ? name : `${parent}.${name}`)
   for (const name of Object.keys(options)) {
     const value = (options as Record<string, unknown>)[name]
     const rule = Object.hasOwn(ruleSet, name) ? ruleSet[name] : undefined
     if (!rule)
-      throw invalidOption(
-        `${call} has no option '${named(name)}'. Valid options: ${Object.keys(ruleSet).join(', ')}${advice}`,
-      )
+      throw invalidOption(`${call} has no option '${named(name)}'. Valid options: ${Object.keys(ruleSet).join(', ')}`)
     if (value !== undefined) checkOption(call, named(name), value, rule)
     else if (rule.isScope)
       throw invalidOption(
@@ -204,8 +200,8 @@ function checkAll(call: string, options: object, ruleSet: OptionRules, parent?: 
 function checkOption(call: string, name: string, value: unknown, rule: OptionRule): void {
   const message = () => `Option '${name}' of ${call} ${violation(value, rule)}`
   if (!rule.isType(value)) throw wrongType(message())
-  if (rule.isValid && !rule.isValid(value)) throw invalidOption(message() + adviceOf(rule))
-  if (rule.options && isObject(value)) checkAll(call, value, rule.options, name, adviceOf(rule))
+  if (rule.isValid && !rule.isValid(value)) throw invalidOption(message())
+  if (rule.options && isObject(value)) checkAll(call, value, rule.options, name)
 }
 
 function violation(value: unknown, { must, isSecret, isType }: OptionRule): string {
@@ -217,8 +213,6 @@ function violation(value: unknown, { must, isSecret, isType }: OptionRule): stri
 function showType(value: unknown): string {
   return ['string', 'number', 'bigint'].includes(typeof value) ? `a ${typeof value}` : show(value)
 }
-
-const adviceOf = ({ advice }: OptionRule) => (advice === undefined ? '' : `. ${advice}`)
 
 export function isTime(value: unknown, finite?: 'finite'): boolean {
   if (!isObject(value) || Object.keys(value).join() !== 'timestamp') return false

@@ -183,7 +183,7 @@ describe('retention.maxBytes', () => {
 
   it.each<[LogOptions, string]>([
     [{ retention: { maxBytes: (256 << 10) - 1 } }, "'retention.maxBytes'"],
-    [{ retention: { maxBytes: 65_536 } }, 'got 65536. Use at least 256 KiB'],
+    [{ retention: { maxBytes: 65_536 } }, '262144 or more, got 65536'],
     [{ retention: { maxBytes: MAX_BYTES }, segmentMaxBytes: MAX_BYTES }, 'segmentMaxBytes'],
     [{ retention: { deleteConsumed: true } }, 'holdForConsumers'],
     [{ retention: { deleteConsumed: true, holdForConsumers: [] } }, 'remove deleteConsumed too'],
