@@ -10,7 +10,7 @@ import { formatPosition, lossAt, parsePosition, positionAt } from '../common/pos
 import { sizes } from '../common/tuning.js'
 import type { Encoding } from '../common/types/entries.js'
 import type { Logger } from '../common/types/opening.js'
-import { ignoreMissing, isMissing } from '../file-system/errno.js'
+import { ignoreAbsent, ignoreMissing } from '../file-system/errno.js'
 import { assertNotLinked } from '../file-system/linked-directory.js'
 import { removeFile } from '../file-system/remove-file.js'
 import { renameFile } from '../file-system/rename.js'
@@ -408,12 +408,8 @@ export class StateFiles implements StateCache {
   /** Resolves with undefined if there is no directory. */
   async #list(): Promise<string[] | undefined> {
     await assertNotLinked(this.#host.fs, this.#directory)
-    try {
-      return (await this.#host.fs.list(this.#directory)).filter(name => OWN_NAME.test(name)).sort()
-    } catch (error) {
-      if (isMissing(error) || (error as NodeJS.ErrnoException).code === 'ENOTDIR') return undefined
-      throw error
-    }
+    const names = await this.#host.fs.list(this.#directory).catch(ignoreAbsent)
+    return names?.filter(name => OWN_NAME.test(name)).sort()
   }
 
   // ---- The queue

@@ -54,6 +54,16 @@ export function ignoreMissing(error: unknown): undefined {
   if (!isMissing(error)) throw error
 }
 
+/** Like `ignoreMissing`, but also for a path that leads through a file. */
+export function ignoreAbsent(error: unknown): undefined {
+  if ((error as NodeJS.ErrnoException | null)?.code !== 'ENOTDIR') ignoreMissing(error)
+}
+
+/** For `catch()`: turns EEXIST into undefined. */
+export function ignoreExisting(error: NodeJS.ErrnoException): void {
+  if (error.code !== 'EEXIST') throw error
+}
+
 /** Values of `error.syscall` for a failed sync, from Node and from the simulated file system. */
 const SYNCS: ReadonlySet<string> = new Set(['fsync', 'fdatasync', 'sync', 'syncDirectory'])
 

@@ -8,6 +8,7 @@ import { basename } from 'node:path'
 import type { FileSystem } from '../common/backend/file-system.js'
 import { settlesWithin, systemClock } from '../util/clock.js'
 import { sleep } from '../util/timers.js'
+import { deferred } from '../util/waiters.js'
 
 /** How long a refused rename is retried. */
 export const RENAME_PATIENCE_MS = 5000
@@ -41,16 +42,13 @@ export function isHeldOpen(fs: Pick<FileSystem, 'cannotReplaceOpenFile'>, error:
 export async function renameOnce(fs: FileSystem, from: string, to: string): Promise<void> {
   if (!fs.cannotReplaceOpenFile) return fs.rename(from, to)
 
-  let resumeReaders = () => {}
-  const renamed = new Promise<void>(resolve => {
-    resumeReaders = resolve
-  })
+  const renamed = deferred<void>()
   try {
-    const closing = Array.from(holders, close => close(basename(to), renamed))
+    const closing = Array.from(holders, close => close(basename(to), renamed.promise))
     await settlesWithin(systemClock, Promise.all(closing), READ_PATIENCE_MS)
     await fs.rename(from, to)
   } finally {
-    resumeReaders()
+    renamed.resolve()
   }
 }
 

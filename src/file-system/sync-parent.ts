@@ -2,6 +2,7 @@ import { dirname } from 'node:path'
 import type { FileSystem } from '../common/backend/file-system.js'
 import { withoutOverrides } from '../util/overrides.js'
 import { bestEffort, succeeds } from '../util/promises.js'
+import { ignoreExisting } from './errno.js'
 import { prepareDirectorySync, syncDirectory } from './sync-directory.js'
 
 /**
@@ -61,10 +62,8 @@ async function createAndSync(fs: FileSystem, path: string): Promise<void> {
 
   await makeDirectory(fs, parent)
   const syncName = prepareDirectorySync(fs, parent)
-  await fs.createDirectory(path).catch(error => {
-    // Another process may have created it concurrently.
-    if (error.code !== 'EEXIST') throw error
-  })
+  // Another process may have created it concurrently.
+  await fs.createDirectory(path).catch(ignoreExisting)
   try {
     await syncName()
   } catch (error) {

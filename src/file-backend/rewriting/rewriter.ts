@@ -8,7 +8,7 @@ import { removeFile } from '../../file-system/remove-file.js'
 import { isHeldOpen, RENAME_PATIENCE_MS, RENAME_RETRY_MS, renameOnce } from '../../file-system/rename.js'
 import { prepareDirectorySync, unlessOutOfDescriptors } from '../../file-system/sync-directory.js'
 import { createTempFile } from '../../file-system/temp-file.js'
-import { writeFully } from '../../file-system/transfer.js'
+import { createIfMissing, writeFully } from '../../file-system/transfer.js'
 import { erasingMarkerName, keyTableName, REWRITE_NAME } from '../../segments/model/name.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { CompressedFile } from '../../segments/reading/compressed-file.js'
@@ -278,14 +278,6 @@ export class Rewriter {
     else await unlessOutOfDescriptors(syncNames()) // The old and the new file have the same entries.
     return true
   }
-}
-
-/** Creates an empty file. Resolves with false if it exists. */
-async function createIfMissing(fs: FileSystem, path: string): Promise<boolean> {
-  if ((await fs.stat(path)) !== undefined) return false
-  const file = await fs.open(path, 'create')
-  await file.close()
-  return true
 }
 
 async function openForScan(fs: FileSystem, path: string, { bytes }: Segment): Promise<File> {
