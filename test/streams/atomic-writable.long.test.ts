@@ -70,9 +70,9 @@ describe('the options of atomicWritable()', () => {
     expect(await send(wal, 'k'.repeat(119), [1], { scope })).toBe('stored 1-1')
   })
 
-  it.each(['writable', 'transform'] as const)('%s() with an idempotencyKey names the right method', async call => {
+  it.each(['writable', 'transform'] as const)('%s() refuses an idempotencyKey', async call => {
     const wal = await open()
-    expect(() => wal[call]({ idempotencyKey: undefined } as never)).toThrow('Use atomicWritable()')
+    expect(() => wal[call]({ idempotencyKey: undefined } as never)).toThrow("no option 'idempotencyKey'")
   })
 
   it('keeps the keys of the application and of each scope apart', async () => {
