@@ -310,13 +310,13 @@ export function readModelSuite(connect: (path: string) => Database): void {
     }
   })
 
-  it('advises a rebuild only if the log has its first entry, and otherwise continues at a position set by hand', async () => {
+  it('refuses a view of another history, and continues at a position set by hand', async () => {
     const wal = await open()
     const view = sums(wal)
     await fill(wal, 10)
     await view.catchUp()
     await wal.truncateAfter(5)
-    await expect(view.catchUp()).rejects.toThrow('rebuild the view')
+    await expect(view.catchUp()).rejects.toThrow('#recover-a-view')
 
     await wal.truncateBefore(3, { keepHeld: false })
     const { message } = await walError(view.catchUp(), 'WAL_TRUNCATED')

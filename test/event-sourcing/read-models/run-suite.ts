@@ -379,7 +379,7 @@ export function runSuite(connect: (path: string) => Database): void {
     expect(await sumsIn(database, wal).current()).toBe(1)
 
     await wal.truncateAfter(0)
-    expect((await walError(sumsIn(database, wal).run(), 'WAL_TRUNCATED')).message).toMatch(/new tables/)
+    expect((await walError(sumsIn(database, wal).run(), 'WAL_TRUNCATED')).message).toMatch(/another history/)
   })
 
   it.each(['synchronous = OFF', 'journal_mode = OFF', 'journal_mode = MEMORY'])('refuses %s', async pragma => {
