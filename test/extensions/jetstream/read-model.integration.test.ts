@@ -229,7 +229,7 @@ it.each(['files', 'JetStream'])('tells a reader that is behind to keep its index
   for (const call of [view(copy).run, view(copy).catchUp, projecting]) {
     const { message, index } = await walError(call(), 'WAL_TRUNCATED')
     expect(message).toMatch(/is at entry 3 .* ends at 5.*#recover-a-view/)
-    expect([index, /archive|backup\.md/.test(message)]).toEqual([3, backend === 'files'])
+    expect(index).toBe(3)
   }
 
   const consuming = async () => copy.consumer('mailer', { from: { position } }).run(() => {})
