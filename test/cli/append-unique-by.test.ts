@@ -57,6 +57,12 @@ it.each([
   expect(entries.map(line => JSON.parse(line).key)).toEqual([JSON.stringify(first), JSON.stringify(first), '[1,"07"]'])
 })
 
+it('keeps a text apart from a number that --lossy has rounded to its digits', async () => {
+  const lines = '{"shop":1,"number":"1234567890123456800"}\n{"shop":1,"number":1234567890123456789}\n'
+  expect(await walrus('append log --encoding json --lossy --unique-by shop,number', lines)).toMatchObject({ status: 0 })
+  expect((await walrus('cat log --format ndjson')).out.trim().split('\n')).toHaveLength(2)
+})
+
 it('takes a field whose name has a comma', async () => {
   expect(await walrus('append log --encoding json --unique-by a,b', '{"a,b":1}\n')).toMatchObject({ status: 0 })
 })

@@ -171,10 +171,12 @@ function idOf(record: unknown, names: string, isKnown: (key: string) => boolean)
   return keys.find(key => isValidKey(key) && isKnown(key)) ?? keys[0]!
 }
 
-/** The value, and then the number or text that is written in the same way. */
+/** The value, and then the number or text that is written in the same way. A larger number may have been rounded. */
 function typesOf(value: unknown): unknown[] {
-  if (typeof value === 'number') return [value, String(value)]
-  return Number.isFinite(Number(value)) && String(Number(value)) === value ? [value, Number(value)] : [value]
+  const number = typeof value === 'string' ? Number(value) : value
+  if (typeof number !== 'number' || !(Math.abs(number) <= Number.MAX_SAFE_INTEGER)) return [value]
+  if (number === value) return [value, String(value)]
+  return String(number) === value ? [value, number] : [value]
 }
 
 function fieldOf(record: unknown, name: string): string | number {
