@@ -83,6 +83,13 @@ it('skips a repeat with reordered fields if an upcast takes the revision from th
   expect(await importRows(wal, [{ cents: 100, id: 'a' }])).toMatchObject({ skippedChunks: 1 })
 })
 
+it('stores a return to the first data if an upcast takes the revision from the entry', async () => {
+  const encoding = json<Row>({ upcast: (value, { index }) => ({ ...(value as Row), revision: index }) })
+  const wal = await simulatedFixtures()().openAs(encoding)
+  for (const cents of [100, 200, 100]) await importRows(wal, [{ id: 'a', cents }])
+  expect((await wal.replay().toArray()).map(({ data }) => data.cents)).toEqual([100, 200, 100])
+})
+
 it('applies rotateBy to a correction', async () => {
   const wal = await simulatedFixtures()().openAs(json<Row>())
   await importRows(wal, CORRECTED, { rotateBy: ({ revision }: Row) => revision })

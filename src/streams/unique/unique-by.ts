@@ -81,6 +81,8 @@ export class UniqueBy {
   /** Corrections lie elsewhere in the log. One reader for both would lose its place at each change between them. */
   readonly #corrections: StoredEntries | undefined
   readonly #fetched: FetchedEntries | undefined
+  /** Whether the payload alone decides the revision. Another decoder can take it from the entry's metadata. */
+  readonly #decodesDataOnly: boolean
   readonly #fittingBytes: number
   readonly #maxEntryBytes: number
   /** The record that waits for load(). The application's functions must not get it again. */
@@ -98,6 +100,7 @@ export class UniqueBy {
     this.#originals = log.storedEntries?.()
     this.#corrections = log.storedEntries?.()
     this.#fetched = this.#originals === undefined ? new FetchedEntries(log) : undefined
+    this.#decodesDataOnly = jsonOutputOf(log.encoding)?.hasUpcast === false
     this.#fittingBytes = alwaysFittingBytes(log.writer.builder.sizeLimits)
     this.#maxEntryBytes = log.writer.builder.sizeLimits.maxEntryBytes
   }
@@ -214,7 +217,8 @@ export class UniqueBy {
     const stored = this.#entryAt(latest.index, reader)
     if (stored === undefined) return 'unloaded'
     // This finds the place of an old export among the originals, so that its next records need no lookup.
-    const original = stored.version === 2 && !stored.data.equals(payload) ? stored.replacesIndex : undefined
+    const mayBeOriginal = this.#decodesDataOnly && stored.version === 2 && !stored.data.equals(payload)
+    const original = mayBeOriginal ? stored.replacesIndex : undefined
     if (original !== undefined && matcher?.match(original, key, payload)) return this.#repeat(original)
     return this.#compare(withOwnPayload(candidate), stored)
   }
@@ -275,8 +279,7 @@ export class UniqueBy {
     if (stored.data.equals(offer.payload)) return 'same'
     const order = isReplaceable(stored) ? this.#newestBy?.compare(offer, stored) : undefined
     if (order === 'older') return order
-    // Another revision proves other data, unless a decoder can take the revision from the entry's metadata.
-    const isOtherData = order === 'newer' && jsonOutputOf(encoding)?.hasUpcast === false
+    const isOtherData = order === 'newer' && this.#decodesDataOnly
     if (!isOtherData && isSameRecord(encoding, stored, offer.payload)) return 'same'
     if (offer.converted === undefined) return order
     return isSameInput(encoding, stored, offer.payload, this.#unconverted(offer.converted.from)) ? 'same' : order
