@@ -67,7 +67,7 @@ it('marks a cycle', async () => {
   })
 })
 
-it('prints each object of a state with a cycle once, at its shortest path', async () => {
+it('prints each object on a cycle once, at its shortest path, and repeats the other shared objects', async () => {
   await using wal = await openWal('log')
   const club = { name: 'chess' }
   const members = Array.from({ length: 8 }, (_, id) => ({ id, club, friends: [] as unknown[] }))
@@ -76,9 +76,8 @@ it('prints each object of a state with a cycle once, at its shortest path', asyn
 
   const reference = ({ id }: { id: number }) => ({ $ref: `/state/by~1~0id/$map/${id}/1` })
   const friendsOf = (id: number) => members.filter(other => other.id !== id).map(reference)
-  const clubOf = (id: number) => (id === 0 ? club : { $ref: '/state/by~1~0id/$map/0/1/club' })
   expect((await printed('state log totals')).state).toEqual({
-    'by/~id': { $map: members.map(({ id }) => [id, { id, club: clubOf(id), friends: friendsOf(id) }]) },
+    'by/~id': { $map: members.map(({ id }) => [id, { id, club, friends: friendsOf(id) }]) },
   })
 })
 

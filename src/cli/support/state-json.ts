@@ -27,19 +27,20 @@ interface Layout {
  * Converts a decoded state to what JSON.stringify() prints without loss. A value that JSON lacks becomes an object with
  * one property that names its type, such as `{ "$bigint": "12" }`. docs/reference/cli.md lists them.
  *
- * An object is printed wherever it occurs, unless the output would outgrow the snapshot. It does on a cycle, and
- * exponentially if shared objects share others. Then every object is printed once.
+ * An object on a cycle is printed once. Any other is printed wherever it occurs, unless the output would outgrow the
+ * snapshot, as it does exponentially if shared objects share others. Then every object is printed once.
  */
 export function toJsonValue(state: unknown): unknown {
-  const compact = layOut(state, 'refer', Infinity)!
+  const compact = layOut(state, () => true, Infinity)!
   if (!compact.hasReferences) return compact.json
 
+  const cyclic = objectsOnCycles(state as object)
   const maxLength = Math.max(ALWAYS_ALLOWED_LENGTH, MAX_GROWTH * compact.length)
-  return (layOut(state, 'repeat', maxLength) ?? compact).json
+  return (layOut(state, value => cyclic.has(value), maxLength) ?? compact).json
 }
 
 /** Goes breadth first, so an object that is printed once stands at its shortest path. Returns undefined above `maxLength`. */
-function layOut(state: unknown, shared: 'refer' | 'repeat', maxLength: number): Layout | undefined {
+function layOut(state: unknown, isPrintedOnce: (value: object) => boolean, maxLength: number): Layout | undefined {
   const queue: Place[] = []
   const homes = new Map<object, Place>()
   let length = 0
@@ -65,7 +66,7 @@ function layOut(state: unknown, shared: 'refer' | 'repeat', maxLength: number): 
       hasReferences = true
       continue
     }
-    if (shared === 'refer') homes.set(value, place)
+    if (isPrintedOnce(value)) homes.set(value, place)
     container[key] = types.isBoxedPrimitive(value) ? convertPrimitive(value.valueOf()) : fill(shallowCopy(value), place)
     if (length > maxLength) return undefined
   }
@@ -81,6 +82,32 @@ function referenceTo(home: Place, from: Place): object {
 /** A JSON Pointer (RFC 6901) into the command's output. */
 function pointerTo({ parent, key }: Place): string {
   return `${parent === undefined ? '' : pointerTo(parent)}/${key.replaceAll('~', '~0').replaceAll('/', '~1')}`
+}
+
+/** Finds the strongly connected components with Tarjan's algorithm. It recurses as deeply as the decoder has. */
+function objectsOnCycles(root: object): Set<object> {
+  const cyclic = new Set<object>()
+  /** The objects whose component is not complete yet. */
+  const open: object[] = []
+  /** The position of each visited object in `open`, or Infinity once it has left. */
+  const positions = new Map<object, number>()
+
+  /** Returns the lowest position that `value` leads to. */
+  function visit(value: object): number {
+    const position = open.push(value) - 1
+    positions.set(value, position)
+    let lowest = Infinity
+    for (const member of Object.values(shallowCopy(value)))
+      if (isObject(member)) lowest = Math.min(lowest, positions.get(member) ?? visit(member))
+
+    if (lowest <= position) cyclic.add(value)
+    if (lowest < position) return lowest
+    for (const member of open.splice(position)) positions.set(member, Infinity)
+    return Infinity
+  }
+
+  visit(root)
+  return cyclic
 }
 
 function convertPrimitive(value: unknown): unknown {
