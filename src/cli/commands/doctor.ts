@@ -39,6 +39,7 @@ interface Finding {
 const NO_CAPACITY = 'unknown: the file system reports no capacity'
 const MIN_FREE_BYTES = 64 << 10
 const LOW_FREE_BYTES = 256 << 20
+const MIN_DESCRIPTORS = 256
 const CLOCK_TOLERANCE_MS = 60_000
 
 const FILE_SYSTEMS: Readonly<Record<number, [Finding['verdict'], string]>> = {
@@ -55,7 +56,15 @@ const FILE_SYSTEMS: Readonly<Record<number, [Finding['verdict'], string]>> = {
 
 /** Checks the machine. The checks that write use a temporary subdirectory. */
 export async function diagnose(path: string, platform?: NodeJS.Platform): Promise<Finding[]> {
-  const checks = [checkFileSystem, checkMount, checkSpace, checkPermissions, checkClock, scratchChecks]
+  const checks = [
+    checkFileSystem,
+    checkMount,
+    checkSpace,
+    checkPermissions,
+    checkClock,
+    checkDescriptors,
+    scratchChecks,
+  ]
   const findings: Finding[] = []
   for (const check of checks) findings.push(...(await check(path, platformRules(platform))))
   return findings
@@ -223,6 +232,14 @@ async function checkClock(path: string): Promise<Finding[]> {
   if (ahead <= CLOCK_TOLERANCE_MS) return [{ check: 'clock', verdict: 'good', text: timeText(systemClock.now()) }]
   const text = `a file is dated ${Math.round(ahead / 1000)} s in the future. Check the system clock.`
   return [{ check: 'clock', verdict: 'bad', text }]
+}
+
+async function checkDescriptors(): Promise<Finding[]> {
+  const limits = await readFile('/proc/self/limits', 'utf8').catch(() => '')
+  const soft = /^Max open files\s+(\S+)/m.exec(limits)?.[1]
+  if (soft === undefined) return []
+  const isLow = Number(soft) < MIN_DESCRIPTORS
+  return [{ check: 'descriptors', verdict: isLow ? 'note' : 'good', text: `limit ${soft} per process` }]
 }
 
 async function checkViews(path: string, signal: AbortSignal): Promise<Finding[]> {
