@@ -4,10 +4,8 @@ import { inspectConsumers } from '../checkpoints/inspect.js'
 import { ignoreConflict, OwnDirectory } from '../checkpoints/own-directory.js'
 import { assertLittleEndian } from '../codec/byte-order.js'
 import { createFormat } from '../codec/create-format.js'
-import { BUILT_IN_NAMES, builtIn } from '../codec/encodings/built-in.js'
+import { encodingToFollow } from '../codec/encodings/built-in.js'
 import { bytes } from '../codec/encodings/encoding.js'
-import { runtimeAdvice } from '../codec/encodings/structured-names.js'
-import type { Manifest } from '../codec/metadata/manifest.js'
 import type { FileSystem } from '../common/backend/file-system.js'
 import { WalError } from '../common/errors.js'
 import { History } from '../common/history.js'
@@ -103,7 +101,7 @@ export async function follow(
       const { manifest } = state
       const format = createFormat(manifest.format, manifest.logId)
       const release = (): Promise<void> => consumers.end().catch(ignoreConflict)
-      const encoding = encodingFor(path, manifest, options.encoding)
+      const encoding = encodingToFollow(path, manifest.encoding, options.encoding)
       const config = { ...options, fs, clock, directory: path, format, state, events, release, encoding, isLocal }
       const created = new FollowLog(config)
       const history = new History(created, created)
@@ -177,7 +175,7 @@ async function firstState(
     try {
       const manifest = await readManifest(fs, directory)
       if (manifest.newestId === 0) throw notFound(directory)
-      encodingFor(directory, manifest, encoding)
+      encodingToFollow(directory, manifest.encoding, encoding)
       return await loadReaderState(fs, directory, createFormat(manifest.format, manifest.logId), manifest)
     } catch (error) {
       const isTransient = error instanceof Inconsistent || (error instanceof WalError && error.code === 'WAL_CORRUPT')
@@ -186,24 +184,6 @@ async function firstState(
       await pauseOrAbort(clock, RETRY_MS, signal)
     }
   }
-}
-
-/** Selects the encoding. Throws WAL_MISMATCH. */
-function encodingFor(directory: string, manifest: Manifest, requested: FollowEncoding): Encoding<never, unknown> {
-  const encoding = requested === 'stored' ? builtIn(manifest.encoding) : requested
-  if (encoding?.name === manifest.encoding || encoding?.name === bytes().name) return encoding
-  throw otherEncoding(directory, manifest, encoding)
-}
-
-function otherEncoding(directory: string, manifest: Manifest, encoding: { name: string } | undefined): WalError {
-  const problem =
-    encoding === undefined
-      ? `which is not built in (${BUILT_IN_NAMES.join(', ')}). Pass that encoding or bytes() to followWal().`
-      : `not '${encoding.name}'. ${runtimeAdvice(manifest.encoding, encoding.name) ?? 'Pass the matching encoding or bytes()'}.`
-  return new WalError(
-    'WAL_MISMATCH',
-    `The log in ${directory} was written with encoding '${manifest.encoding}', ${problem}`,
-  )
 }
 
 function notFound(directory: string): WalError {

@@ -1,7 +1,9 @@
+import { WalError } from '../../common/errors.js'
+import type { FollowEncoding } from '../../common/options.js'
 import type { Encoding } from '../../common/types/entries.js'
 import { BUILT_IN_ENCODER, bytes, json, lineInputOf, text } from './encoding.js'
 import { structured } from './structured.js'
-import { isStructured } from './structured-names.js'
+import { isStructured, runtimeAdvice } from './structured-names.js'
 
 const BUILT_IN = { text, json, bytes, structured } as unknown as Record<string, () => Encoding<unknown, unknown>>
 
@@ -12,6 +14,16 @@ export const BUILT_IN_NAMES: readonly string[] = Object.keys(BUILT_IN)
 export function builtIn(name: string): Encoding<unknown, unknown> | undefined {
   if (isStructured(name)) return structured()
   return Object.hasOwn(BUILT_IN, name) ? BUILT_IN[name]!() : undefined
+}
+
+/** The encoding with which a follower reads a log that was written with `stored`. Throws WAL_MISMATCH. */
+export function encodingToFollow(log: string, stored: string, requested: FollowEncoding): Encoding<never, unknown> {
+  const encoding = requested === 'stored' ? builtIn(stored) : requested
+  if (encoding?.name === stored || encoding?.name === bytes().name) return encoding
+
+  const problem = encoding ? `not '${encoding.name}'` : `which is not built in (${BUILT_IN_NAMES.join(', ')})`
+  const advice = (encoding && runtimeAdvice(stored, encoding.name)) ?? 'Pass that encoding or bytes()'
+  throw new WalError('WAL_MISMATCH', `The log in ${log} was written with encoding '${stored}', ${problem}. ${advice}.`)
 }
 
 /** The name is not enough, because `{ ...json(), encode, decode }` keeps it. */
