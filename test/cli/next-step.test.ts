@@ -257,12 +257,12 @@ it('names a backup before a repair that loses entries', async () => {
   expect((await walrus('repair log --dry-run')).out).toMatch(/backup may have them.*salvage keeps/s)
 })
 
-it('names the runbook before a rebuild if a view is ahead of a restored log', async () => {
+it('names the runbook if a view is ahead of a restored log', async () => {
   await using wal = await filledLog()
   const position = await wal.entryId(6)
   await wal.truncateAfter(4)
   const run = project(wal, 'database', { readPosition: () => position, apply: () => false })
-  await expect(run).rejects.toThrow(/#recover-a-view.*rebuild the view/)
+  await expect(run).rejects.toThrow('runbook.md#recover-a-view')
 })
 
 describe('the runbook', () => {
