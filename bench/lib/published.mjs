@@ -2,7 +2,14 @@
 
 /** The results page, by heading. A row belongs here if a user could choose a store by it, whether we win or lose. */
 export const SECTIONS = {
-  'The pipeline': ['unique-random', 'unique-rising', 'payments-unique', 'imports-corrections', 'payments-bulk', 'payments-live'],
+  'The pipeline': [
+    'unique-random',
+    'unique-rising',
+    'payments-unique',
+    'payments-bulk',
+    'payments-live',
+    'imports-corrections',
+  ],
   'Against other logs': [
     'logs-syncs',
     'logs-callers',
