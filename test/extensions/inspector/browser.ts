@@ -2,11 +2,12 @@
 
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { existsSync, readFileSync } from 'node:fs'
-import { type Browser, chromium, type Locator, type Page } from 'playwright-core'
+import { readFileSync } from 'node:fs'
+import type { Browser, Locator, Page } from 'playwright-core'
 import { afterAll, beforeAll, expect, onTestFinished } from 'vitest'
 import { inspectorFor } from '../../../src/extensions/inspector/index.js'
 import { openWal, type RunOptions, text, type Wal, type WalFollower } from '../../../src/index.js'
+import { launchBrowser } from '../../helpers/browser.js'
 import { program } from '../../helpers/cli/shell.js'
 import { scratch, serve } from '../../helpers/inspector.js'
 import { assertBuildIsFresh } from '../../helpers/project.js'
@@ -21,14 +22,7 @@ export function usePage(other: Page): void {
 }
 
 beforeAll(async () => {
-  const candidates = ['/usr/bin/chromium', '/usr/bin/chromium-browser', '/usr/bin/google-chrome']
-  const executablePath = process.env['CHROMIUM'] ?? candidates.find(existsSync)
-  if (executablePath === undefined) throw new Error('Chromium was not found. Install it, or set CHROMIUM to its path.')
-  browser = await chromium.launch({
-    executablePath,
-    args: ['--no-sandbox', '--disable-gpu'],
-    ignoreDefaultArgs: ['--hide-scrollbars'],
-  })
+  browser = await launchBrowser()
 })
 afterAll(() => browser?.close())
 
