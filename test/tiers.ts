@@ -60,3 +60,18 @@ export const UNBUNDLED = [
   'test/extensions/telemetry/prometheus.test.ts',
   'test/system/fast-routes/ndjson.long.test.ts',
 ]
+
+/**
+ * Only `.ci/run --release` runs these. Each either tests a sample program or another project's software, or repeats on a
+ * larger scale what another file does in every run. No mutant may depend on one of them.
+ */
+export const RELEASE = [
+  'test/{docs,examples}/!(import-exports|jobs|own-state|record-a-stream|rotation).integration.test.ts',
+  'test/extensions/inspector/!(changes).integration.test.ts',
+  'test/extensions/jetstream/{deployments,dropped-requests,failover,guide,partial-partition,pauses,scaling}.integration.test.ts',
+  'test/extensions/shared/{cluster,contract}.integration.test.ts',
+  'test/extensions/ship/{claims,erasure,simulation}.integration.test.ts',
+  'test/system/{backup-drill,erasure,hosts-drill,matrix,mounts,repair,serializability,states,status-drill}/*.integration.test.ts',
+  'test/system/{crash/crash,guard/memory,simulation/simulation}.integration.test.ts',
+  'test/system/timing/thorough.long.test.ts',
+]

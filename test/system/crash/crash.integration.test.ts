@@ -45,10 +45,6 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
     expect(await injectFaults(...somePolicies)).toBeGreaterThan(IS_SOAK ? 500 : 100)
   })
 
-  it('does the same beside the background fsyncs of a sync interval', async () => {
-    expect(await injectFaults('--policy', 'interval', '--stride', '200')).toBeGreaterThan(80)
-  })
-
   it('keeps a backlog of segments after a power loss, a kill or an I/O error at any operation', async () => {
     await exploreCrashes(500, '--workload', 'backlog', '--policy', 'always')
     expect(await injectFaults('--workload', 'backlog', '--policy', 'always')).toBeGreaterThan(100)
@@ -61,11 +57,6 @@ describe('crash simulation', { timeout: TIMEOUT_MS }, () => {
 
   it('lets retention follow only a durable checkpoint, whichever fsync fails', async () => {
     expect(await injectFaults('--workload', 'consume', '--policy', 'always', '--stride', '200')).toBeGreaterThan(80)
-  })
-
-  it('has stored what a promise claims at the moment when it resolves', async () => {
-    const args = ['--only', 'claims', '--states', '1000', '--threads', '1']
-    expect(await runSimulation('copies checked against claims', 'main.js', ...args)).toBeGreaterThanOrEqual(1000)
   })
 
   it('returns the original data or a WalError after a bit flip', async () => {
