@@ -162,13 +162,13 @@ async function appendLines(
  * Several fields give the same key as `JSON.stringify([shop, number])` in a program, so their types must stay. But "7" and
  * 7 are one id, as in a single field, so a key that the log has with other types comes first. A name can have a comma too.
  */
-function idOf(record: unknown, names: string, isKnown: (key: string) => boolean): string | number {
+function idOf(record: unknown, names: string, isKnown: (key: string) => boolean): string | number | string[] {
   if (!names.includes(',') || Object.hasOwn(Object(record), names)) return fieldOf(record, names)
   let lists: unknown[][] = [[]]
   for (const name of names.split(','))
     lists = typesOf(fieldOf(record, name)).flatMap(value => lists.map(list => [...list, value]))
   const keys = lists.map(list => JSON.stringify(list))
-  return keys.find(key => isValidKey(key) && isKnown(key)) ?? keys[0]!
+  return JSON.parse(keys.find(key => isValidKey(key) && isKnown(key)) ?? keys[0]!)
 }
 
 /** The value, and then the number or text that is written in the same way. A larger number may have been rounded. */

@@ -148,6 +148,8 @@ export interface InvalidChunkOptions<Chunk> {
   onInvalid?: ((error: WalError, chunk: Chunk) => void) | undefined
 }
 
+type IdPart = string | number | boolean | Date | null
+
 /** The options whose functions receive one record of a stream. */
 interface RecordOptions<Chunk, Converted, Data = Chunk & Converted> {
   producer?: StreamProducerOptions<Chunk> | undefined
@@ -171,16 +173,18 @@ interface RecordOptions<Chunk, Converted, Data = Chunk & Converted> {
    * only once its first copy is durable. A known id with other data is `WAL_MISMATCH`, which fails the stream or goes
    * to `onInvalid`.
    *
+   * For several fields, return a list, whose JSON is the key. A part may be null, but not undefined.
+   *
    * The id comes from the record's own fields, each with the value that the schema stores. If one differs, the function
-   * also gets the record as it was written, so it must keep no state. If it throws, or returns anything but an integer
-   * or a string of 1 to 255 bytes, the stream fails, also with `onInvalid`. `7` and `'7'` are the same id. Two
+   * also gets the record as it was written, so it must keep no state. If it throws, or returns anything but a list, an
+   * integer or a string of 1 to 255 bytes, the stream fails, also with `onInvalid`. `7` and `'7'` are the same id. Two
    * other spellings that the schema makes one id are `WAL_MISMATCH`. Pass the stored one to `deleteKey()`.
    *
    * Data is compared by value, as the log stores it, without headers. `truncateAfter()` and `reset()` take ids back. A
    * shared log, `retention.deleteConsumed` and `appendTo()` on JetStream refuse the option with `WAL_INVALID_OPTION`.
    * @see `docs/reference/semantics.md#unique-records`
    */
-  uniqueBy?: ((chunk: Chunk & Converted) => string | number | bigint) | undefined
+  uniqueBy?: ((chunk: Chunk & Converted) => string | number | bigint | readonly IdPart[]) | undefined
   /**
    * Returns a record's revision or the time of its last change, so that `uniqueBy` stores corrections.
    *

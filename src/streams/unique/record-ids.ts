@@ -8,7 +8,7 @@ import { refusePromise } from '../../common/callbacks.js'
 import { isValidKey } from '../../common/keys.js'
 import type { EntryOptions } from '../../common/types/entries.js'
 import { builtin } from '../../util/builtins.js'
-import { keepsState, noId } from './unique-errors.js'
+import { keepsState, missingPart, noId } from './unique-errors.js'
 
 /** Its value is a digest, because the schema may have hashed or masked the id in order to hide it. */
 const SPELLING_HEADER = 'walrus-spelling'
@@ -34,7 +34,9 @@ export function idOf(uniqueBy: IdFunction, converted: unknown, written: unknown)
 /** The function needs to accept only one of the two forms. If it counts its calls, the second has spoiled its count. */
 function idOfBothForms(uniqueBy: IdFunction, converted: unknown, written: unknown): RecordId {
   const ofWritten = attempt(() => keyOf(uniqueBy, written))
-  const ofConverted = attempt(() => keyOf(uniqueBy, converted))
+  const id = attempt(() => uniqueBy(converted as never))
+  const ofConverted = attempt(() => toKey(id))
+  if (ofConverted !== FAILED) assertWhole(ofConverted as string, id, converted)
   if (ofConverted === ofWritten && ofConverted !== FAILED)
     return { key: ofConverted as string, writtenKey: ofWritten as string }
 
@@ -45,10 +47,25 @@ function idOfBothForms(uniqueBy: IdFunction, converted: unknown, written: unknow
 
 function keyOf(uniqueBy: IdFunction, record: unknown): string {
   const id = uniqueBy(record as never)
-  const key = typeof id === 'bigint' || Number.isSafeInteger(id) ? String(id) : id
+  const key = toKey(id)
+  assertWhole(key, id, record)
+  return key
+}
+
+function toKey(id: unknown): string {
+  const isInteger = typeof id === 'bigint' || Number.isSafeInteger(id)
+  const key = Array.isArray(id) ? JSON.stringify(id) : isInteger ? String(id) : id
   if (typeof key === 'string' && isValidKey(key)) return key
   refusePromise('uniqueBy', id)
   throw noId(id)
+}
+
+/** JSON also writes null for a missing field, which gives many records one id. Only a list can show that null is meant. */
+function assertWhole(key: string, id: unknown, record: unknown): void {
+  if (key[0] !== '[' || !key.includes('null') || key === Object(record).key) return
+  const parts = attempt(() => JSON.parse(key))
+  const isMissing = (part: unknown, i: number) => part === null && (id as unknown[])[i] !== null
+  if (Array.isArray(parts) && parts.some(isMissing)) throw missingPart(key)
 }
 
 /** Returns `entry` itself unless the schema has changed more of the id than a type. */

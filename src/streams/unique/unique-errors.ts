@@ -14,7 +14,13 @@ const ADD_NEWEST_BY =
 
 export function noId(id: unknown): Error {
   return refusedResult(
-    `uniqueBy() must return a string of 1 to ${MAX_KEY_BYTES} bytes or a safe integer, got ${show(id)}. To skip such records, let the log's schema reject them`,
+    `uniqueBy() must return a string of 1 to ${MAX_KEY_BYTES} bytes, a safe integer or a list, got ${show(id)}. To skip such records, let the log's schema reject them`,
+  )
+}
+
+export function missingPart(key: string): Error {
+  return refusedResult(
+    `A part of the id ${show(key)} is missing, so other records could have that id too. Use the names that the record has before the schema. If the part is optional, return a list without JSON.stringify(), such as [row.country, row.region ?? null]. That keeps all keys`,
   )
 }
 
