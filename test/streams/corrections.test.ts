@@ -175,19 +175,20 @@ describe('the id of a record that a schema converts', () => {
     ['C-1', 'c-1'],
     ['c-1', 'C-1'],
     ['Ab', 'aB'],
-  ])('is known as %s, and then refused as %s', async (first, second) => {
+  ])('is known as %s, and then skipped as %s', async (first, second) => {
     const wal = await open(lowercased)
     await pipeline([{ id: first }, { id: first }], wal.writable(byId))
-    await walError(pipeline([{ id: second }], wal.writable(byId)), 'WAL_MISMATCH')
+    await pipeline([{ id: second }], wal.writable(byId))
     expect((await wal.replay().toArray()).map(({ key }) => key)).toEqual([first.toLowerCase()])
   })
 
-  it('is in no entry and no error as it was written, if the schema hashes it', async () => {
+  it('is in no entry as it was written, if the schema hashes it', async () => {
     const hash = (id: string) => (id.includes('@') ? createHash('sha256').update(id.trim()).digest('hex') : id)
     const wal = await open(z.object({ id: z.string().transform(hash) }))
-    const importing = pipeline([{ id: 'ann@example.org' }, { id: ' ann@example.org' }], wal.writable(byId))
-    const { message } = await walError(importing, 'WAL_MISMATCH')
-    expect(JSON.stringify([message, await wal.get(1)])).not.toContain('ann@')
+    await pipeline([{ id: 'ann@example.org' }, { id: ' ann@example.org' }], wal.writable(byId))
+    const entries = await wal.replay().toArray()
+    expect(entries.map(({ headers }) => headers)).toEqual([undefined])
+    expect(JSON.stringify(entries)).not.toContain('ann@')
   })
 
   it('keeps its spelling through a repeated pipeline into another log', async () => {

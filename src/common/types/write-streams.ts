@@ -177,8 +177,8 @@ interface RecordOptions<Chunk, Converted, Data = Chunk & Converted> {
    *
    * The id comes from the record's own fields, each with the value that the schema stores. If one differs, the function
    * also gets the record as it was written, so it must keep no state. If it throws, or returns anything but a list, an
-   * integer or a string of 1 to 255 bytes, the stream fails, also with `onInvalid`. `7` and `'7'` are the same id. Two
-   * other spellings that the schema makes one id are `WAL_MISMATCH`. Pass the stored one to `deleteKey()`.
+   * integer or a string of 1 to 255 bytes, the stream fails, also with `onInvalid`. `7` and `'7'` are the same id, and so
+   * are two spellings that the schema makes equal. Pass the stored one to `deleteKey()`.
    *
    * Data is compared by value, as the log stores it, without headers. `truncateAfter()` and `reset()` take ids back. A
    * shared log, `retention.deleteConsumed` and `appendTo()` on JetStream refuse the option with `WAL_INVALID_OPTION`.

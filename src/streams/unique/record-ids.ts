@@ -1,20 +1,11 @@
 /*
  * The id of a record is what `uniqueBy` returns for the values that the schema stores, so a CSV row and its NDJSON copy
- * have one id. A schema can also make one id of two records, as by cutting a time to its day. So an entry remembers how
- * its id was written, and a second spelling is refused.
+ * have one id.
  */
 import { attempt, FAILED } from '../../codec/encodings/json-tree.js'
 import { refusePromise } from '../../common/callbacks.js'
 import { isValidKey } from '../../common/keys.js'
-import type { EntryOptions } from '../../common/types/entries.js'
-import { builtin } from '../../util/builtins.js'
 import { keepsState, missingPart, noId } from './unique-errors.js'
-
-/** Its value is a digest, because the schema may have hashed or masked the id in order to hide it. */
-const SPELLING_HEADER = 'walrus-spelling'
-const DIGEST_CHARACTERS = 8
-/** What shows only a type in JSON. A number as text differs in its quotes, and an empty cell from a missing value in `null`. */
-const TYPE_MARKS = /"|\bnull\b/g
 
 export type IdFunction = (record: never) => unknown
 
@@ -66,22 +57,4 @@ function assertWhole(key: string, id: unknown, record: unknown): void {
   const parts = attempt(() => JSON.parse(key))
   const isMissing = (part: unknown, i: number) => part === null && (id as unknown[])[i] !== null
   if (Array.isArray(parts) && parts.some(isMissing)) throw missingPart(key)
-}
-
-/** Returns `entry` itself unless the schema has changed more of the id than a type. */
-export function withSpelling({ key, writtenKey }: RecordId, entry: EntryOptions | undefined): EntryOptions | undefined {
-  if (writtenKey === key) return entry
-  const spelling = writtenKey.replace(TYPE_MARKS, '')
-  if (spelling === key.replace(TYPE_MARKS, '')) return entry
-
-  const hash = builtin('crypto')
-    .createHash('sha256')
-    .update(JSON.stringify([key, spelling]))
-  const digest = hash.digest('base64url').slice(0, DIGEST_CHARACTERS)
-  return { ...entry, headers: { ...entry?.headers, [SPELLING_HEADER]: digest } }
-}
-
-/** Undefined if the id was written as it is stored. An entry keeps its spelling when it is piped into another log. */
-export function spellingOf(entry: Pick<EntryOptions, 'headers'> | undefined): string | undefined {
-  return entry?.headers?.[SPELLING_HEADER]
 }

@@ -28,7 +28,7 @@ import { sourceValue } from '../producer/producer.js'
 import { FetchedEntries } from '../writing/fetched-entries.js'
 import type { RotateBy } from '../writing/rotate-by.js'
 import { isReplaceable, NewestBy, type Order } from './newest-by.js'
-import { type IdFunction, idOf, type RecordId, spellingOf, withSpelling } from './record-ids.js'
+import { type IdFunction, idOf, type RecordId } from './record-ids.js'
 import { RecordTimes } from './record-times.js'
 import { withStoredValues } from './stored-values.js'
 import {
@@ -39,7 +39,6 @@ import {
   otherData,
   ownKey,
   SAME_REVISION,
-  twoSpellings,
 } from './unique-errors.js'
 
 const DESCRIPTOR_RETRY_MS = 100
@@ -52,9 +51,6 @@ export type Outcome = number | 'repeat' | 'unloaded' | WalError
 /** What the encoding and the application's functions have returned for a valid record. */
 interface Candidate<Payload = Uint8Array> extends RecordId {
   readonly payload: Payload
-  /** The options as they were written. */
-  readonly writtenEntry: EntryOptions | undefined
-  /** The options to store, which also have the spelling of the id. */
   readonly entry: EntryOptions | undefined
   /** The data as it was written, if a schema has converted it. */
   readonly converted: { readonly from: unknown } | undefined
@@ -146,9 +142,9 @@ export class UniqueBy {
 
   // ---- The application's code
 
-  #prepare(chunk: unknown, writtenEntry: EntryInput<unknown> | undefined): Candidate | WalError {
+  #prepare(chunk: unknown, entry: EntryInput<unknown> | undefined): Candidate | WalError {
     this.#fetched?.release()
-    const data = writtenEntry === undefined ? chunk : writtenEntry.data
+    const data = entry === undefined ? chunk : entry.data
     const conversions = conversionCount()
     let payload: Uint8Array
     try {
@@ -160,12 +156,11 @@ export class UniqueBy {
     const converted = isConverted ? { from: data } : undefined
 
     const written = sourceValue(chunk)
-    const isEntry = writtenEntry !== undefined
+    const isEntry = entry !== undefined
     const record = converted ? withStoredValues(this.#log.encoding, chunk, payload, isEntry) : written
     const id = idOf(this.#uniqueBy, record, written)
-    if (isEntry && hasOwnKey(writtenEntry, id)) throw ownKey()
+    if (isEntry && hasOwnKey(entry, id)) throw ownKey()
     const { key, writtenKey } = id
-    const entry = withSpelling(id, writtenEntry)
     if (payload.length > this.#fittingBytes || entry?.headers !== undefined) {
       try {
         assertBatchFits(
@@ -180,7 +175,7 @@ export class UniqueBy {
 
     const time = this.#times?.timeOf(written)
     const rotationValue = this.#rotateBy?.valueFor(chunk)
-    return { key, writtenKey, payload, writtenEntry, entry, converted, time, rotationValue }
+    return { key, writtenKey, payload, entry, converted, time, rotationValue }
   }
 
   // ---- The log
@@ -199,27 +194,26 @@ export class UniqueBy {
   }
 
   #store(candidate: Candidate): Outcome {
-    const { key, writtenKey, payload, entry } = candidate
+    const { key, writtenKey, payload } = candidate
     const { writer } = this.#log
 
     // An export usually repeats its rows in their earlier order, which spares the lookup.
-    const matcher = spellingOf(entry) === undefined ? this.#originals : undefined
-    const next = matcher?.matchNext(key, payload)
+    const next = this.#originals?.matchNext(key, payload)
     if (next !== undefined) return this.#repeat(next)
 
     const latest = writer.conditions.latest(key)
     if (latest.index === 0 && writtenKey !== key && writer.conditions.latest(writtenKey).index > 0)
-      return this.#store({ ...candidate, key: writtenKey, entry: candidate.writtenEntry })
+      return this.#store({ ...candidate, key: writtenKey })
     if (latest.index === 0) return this.#appendNew(candidate)
     // Even without a match, this reads ahead, so that the entries of the next records need no I/O.
     const reader = latest.version === 1 ? this.#originals : this.#corrections
-    if (matcher && reader!.match(latest.index, key, payload)) return this.#repeat(latest.index)
+    if (reader?.match(latest.index, key, payload)) return this.#repeat(latest.index)
     const stored = this.#entryAt(latest.index, reader)
     if (stored === undefined) return 'unloaded'
     // This finds the place of an old export among the originals, so that its next records need no lookup.
     const mayBeOriginal = this.#decodesDataOnly && stored.version === 2 && !stored.data.equals(payload)
     const original = mayBeOriginal ? stored.replacesIndex : undefined
-    if (original !== undefined && matcher?.match(original, key, payload)) return this.#repeat(original)
+    if (original !== undefined && this.#originals?.match(original, key, payload)) return this.#repeat(original)
     return this.#compare(withOwnPayload(candidate), stored)
   }
 
@@ -253,20 +247,18 @@ export class UniqueBy {
 
   /** Compares by value, with each entry of the key. It has several after a correction, or if the application has appended to it. */
   #compare(offer: Candidate<Buffer>, latest: Entry<Buffer>): Outcome {
-    const { key, entry, payload } = offer
+    const { key, payload } = offer
     const latestIndex = latest.index
     const newestBy = this.#newestBy
 
     const isOneRecord = isLive(latest) && isReplaceable(latest)
-    if (isOneRecord && spellingOf(latest) !== spellingOf(entry)) return twoSpellings(key, latestIndex)
     const isLatestEnough = latest.version === 1 || (isOneRecord && newestBy !== undefined)
     for (const index of isLatestEnough ? [latestIndex] : this.#indexesOf(key, latestIndex)) {
       const stored = index === latestIndex ? latest : this.#entryAt(index)
       if (stored === undefined) return 'unloaded'
       const order = isLive(stored) ? this.#orderOf(offer, stored) : undefined
       if (order === 'newer' && isOneRecord) return newestBy!.correct(offer, latest)
-      if (order !== 'same' && order !== 'older') continue
-      return spellingOf(stored) === spellingOf(entry) ? this.#repeat(index) : twoSpellings(key, index)
+      if (order === 'same' || order === 'older') return this.#repeat(index)
     }
     if (!isLive(latest)) return deletedId(key, latestIndex)
     const advice = newestBy && (isOneRecord ? SAME_REVISION : HAS_OTHER_ENTRIES)

@@ -60,11 +60,6 @@ export function mayLackIds(hasNewestBy: boolean): WalError {
 
 // ---- Faults of a record
 
-export function twoSpellings(key: string, index: number): WalError {
-  const message = `The schema makes the id ${show(key)} of this record and of entry ${index}, whose id was written differently. This record was not stored. If they are one record, convert the id in the same way in 'uniqueBy', in a new log, or skip it with 'onInvalid'. If not, take the id from a field that the schema does not convert.`
-  return new WalError('WAL_MISMATCH', message, { key, index })
-}
-
 export function deletedId(key: string, index: number): WalError {
   const message = `Entry ${index} has deleted the id ${show(key)}. This record was not stored. To skip such records, use 'onInvalid'.`
   return new WalError('WAL_MISMATCH', message, { key, index })
