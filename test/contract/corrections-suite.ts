@@ -2,7 +2,7 @@ import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
 import { openMemoryWal } from '../../src/extensions/testing/index.js'
-import { aggregates, type Entry, json, lines, type Wal } from '../../src/index.js'
+import { aggregates, type Entry, json, lines, type Wal, type WalError } from '../../src/index.js'
 import { CORRECTED, correcting, importRows, type Row, row, summing, totalOf } from '../helpers/corrections.js'
 import { type FixtureFactory, range } from '../helpers/log-fixture.js'
 import { walError } from '../helpers/waiting.js'
@@ -69,9 +69,12 @@ export function correctionsSuite(createFixture: FixtureFactory): void {
       expect(error.message).not.toMatch(/777|300/)
     })
 
-    test('fails at a revision that it cannot order, also with onInvalid', async () => {
-      const importing = importRows(await openCorrected(), [row('a', '1/2/2026', 1)], { onInvalid() {} })
-      await expect(importing).rejects.toThrow('newestBy() must return')
+    test('takes a record for invalid if it cannot order its revision, so that a later one still counts', async () => {
+      const wal = await open()
+      const codes: string[] = []
+      const rows = [row('a', 'n/a', 1), row('a', 1, 20), row('a', '1/2/2026', 300), row('a', 2, 4000)]
+      await importRows(wal, rows, { onInvalid: ({ code }: WalError) => void codes.push(code) })
+      expect([codes, await total(wal)]).toEqual([['WAL_INVALID_ENTRY', 'WAL_INVALID_ENTRY'], 4000])
     })
 
     test.each([

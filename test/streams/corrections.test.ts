@@ -120,11 +120,26 @@ describe('newestBy with a schema that converts', () => {
     expect(runs).toBe(runsForNew)
   })
 
-  it('does not take a repeat for a correction if the schema generates the revision', async () => {
-    let revision = 0
-    const wal = await open(z.number().default(() => ++revision))
-    const record = { id: 'a', cents: 100 }
-    expect(await importRows(wal, [record, record])).toMatchObject({ committedEntries: 1 })
+  it('runs the schema no more often for a correction than for a new record', async () => {
+    let runs = 0
+    const wal = await open(z.coerce.number().refine(() => ++runs))
+    await importRows(wal, [row('a', '1', 100)])
+    const runsForNew = runs
+    await importRows(wal, [row('a', '2', 200)])
+    expect(runs).toBe(2 * runsForNew)
+  })
+
+  it('takes a constant default as the revision', async () => {
+    const wal = await open(z.number().default(1))
+    await importRows(wal, [{ id: 'a', cents: 100 }, row('a', 2, 200), { id: 'a', cents: 100 }])
+    expect(totalOf(await wal.replay().toArray())).toBe(200)
+  })
+
+  it('refuses a revision that the schema generates, also after a record that has its own', async () => {
+    const wal = await open(z.coerce.number().default(() => Date.now()))
+    const importing = importRows(wal, [row('a', `${Date.now()}`, 1), { id: 'b', cents: 100 }], { onInvalid() {} })
+    await expect(importing).rejects.toThrow('the schema generates')
+    expect(wal.lastIndex).toBe(1)
   })
 })
 

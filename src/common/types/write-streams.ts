@@ -188,11 +188,13 @@ interface RecordOptions<Chunk, Converted, Data = Chunk & Converted> {
   /**
    * Returns a record's revision or the time of its last change, so that `uniqueBy` stores corrections.
    *
-   * It gets two records with one id and other data, as a reader does. An older record is skipped. A newer one is the
+   * It gets two records with one id and other data, as a reader does. To check a revision, it can also get a record as
+   * it was written. An older record is skipped. A newer one is the
    * key's next entry, whose `replaces` a view passes to `undo`. If neither is newer, that is `WAL_MISMATCH`.
    *
-   * A string must be digits or ISO 8601. No value counts as the oldest. Comparing a time with a number above 0 is a
-   * TypeError. A key that has an entry from another call, such as `append()` or `deleteKey()`, takes no correction.
+   * A string must be digits or ISO 8601, or the record is invalid. No value counts as the oldest. Comparing a time with a
+   * number above 0 is a TypeError, and so is a revision that the schema generates. A key that has an entry from
+   * another call, such as `append()` or `deleteKey()`, takes no correction.
    *
    * It needs a log that keeps its entries. One with `retention`, or that starts above index 1, refuses the option with
    * `WAL_INVALID_OPTION`. With `input: 'entry'`, the function gets the data.

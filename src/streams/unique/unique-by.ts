@@ -9,7 +9,6 @@ import {
 import { attempt, differences } from '../../codec/encodings/json-tree.js'
 import { copyOfPayload } from '../../codec/encodings/upcast-trial.js'
 import { VerbatimLine } from '../../codec/encodings/verbatim.js'
-import type { RotationValue } from '../../common/backend/admission.js'
 import type { LogBackend, StoredEntries } from '../../common/backend/log.js'
 import { isDeletion } from '../../common/deletions.js'
 import { asCopy } from '../../common/depth.js'
@@ -17,7 +16,7 @@ import { isErased } from '../../common/erased.js'
 import type { WalError } from '../../common/errors.js'
 import { NEWEST_RECORD } from '../../common/keys.js'
 import { lacksDescriptor } from '../../common/shortage.js'
-import type { Entry, EntryInput, EntryOptions } from '../../common/types/entries.js'
+import type { Entry, EntryInput } from '../../common/types/entries.js'
 import type { StreamInputOptions } from '../../common/types/write-streams.js'
 import { sleep } from '../../util/timers.js'
 import { isSameInput, isSameRecord } from '../atomic/atomic-appender.js'
@@ -27,7 +26,7 @@ import { alwaysFittingBytes, assertBatchFits } from '../input/unstorable.js'
 import { sourceValue } from '../producer/producer.js'
 import { FetchedEntries } from '../writing/fetched-entries.js'
 import type { RotateBy } from '../writing/rotate-by.js'
-import { isReplaceable, NewestBy, type Order } from './newest-by.js'
+import { isReplaceable, NewestBy, type Offer, type Order } from './newest-by.js'
 import { type IdFunction, idOf, type RecordId } from './record-ids.js'
 import { RecordTimes } from './record-times.js'
 import { withStoredValues } from './stored-values.js'
@@ -36,6 +35,7 @@ import {
   entriesWithoutIds,
   HAS_OTHER_ENTRIES,
   mayLackIds,
+  noRevision,
   otherData,
   ownKey,
   SAME_REVISION,
@@ -49,13 +49,8 @@ type WriterLog = LogBackend<unknown, never>
 export type Outcome = number | 'repeat' | 'unloaded' | WalError
 
 /** What the encoding and the application's functions have returned for a valid record. */
-interface Candidate<Payload = Uint8Array> extends RecordId {
-  readonly payload: Payload
-  readonly entry: EntryOptions | undefined
-  /** The data as it was written, if a schema has converted it. */
-  readonly converted: { readonly from: unknown } | undefined
+interface Candidate<Payload = Uint8Array> extends RecordId, Offer<Payload> {
   readonly time: number | undefined
-  readonly rotationValue: RotationValue | undefined
 }
 
 /**
@@ -153,11 +148,10 @@ export class UniqueBy {
       return recordError(error)
     }
     const isConverted = data instanceof VerbatimLine ? payload !== data.bytes : conversionCount() > conversions
-    const converted = isConverted ? { from: data } : undefined
 
     const written = sourceValue(chunk)
     const isEntry = entry !== undefined
-    const record = converted ? withStoredValues(this.#log.encoding, chunk, payload, isEntry) : written
+    const record = isConverted ? withStoredValues(this.#log.encoding, chunk, payload, isEntry) : written
     const id = idOf(this.#uniqueBy, record, written)
     if (isEntry && hasOwnKey(entry, id)) throw ownKey()
     const { key, writtenKey } = id
@@ -175,7 +169,7 @@ export class UniqueBy {
 
     const time = this.#times?.timeOf(written)
     const rotationValue = this.#rotateBy?.valueFor(chunk)
-    return { key, writtenKey, payload, entry, converted, time, rotationValue }
+    return { key, writtenKey, payload, entry, data, isConverted, time, rotationValue }
   }
 
   // ---- The log
@@ -223,8 +217,13 @@ export class UniqueBy {
     return 'repeat'
   }
 
-  #appendNew({ key, payload, entry, time, rotationValue }: Candidate): Outcome {
+  #appendNew(candidate: Candidate): Outcome {
+    const { key, payload, entry, time, rotationValue } = candidate
     const { conditions, admission } = this.#log.writer
+    const { lastIndex } = this.#log
+    if (this.#newestBy?.isComparable(candidate) === false) return noRevision(key)
+    // That function may have appended to this key.
+    if (this.#log.lastIndex > lastIndex && conditions.latest(key).index > 0) return this.#store(candidate)
     if (!this.#hasCheckedLog && this.#hasEntriesWithoutIds()) throw entriesWithoutIds()
     this.#hasCheckedLog = true
 
@@ -257,6 +256,7 @@ export class UniqueBy {
       const stored = index === latestIndex ? latest : this.#entryAt(index)
       if (stored === undefined) return 'unloaded'
       const order = isLive(stored) ? this.#orderOf(offer, stored) : undefined
+      if (typeof order === 'object') return order
       if (order === 'newer' && isOneRecord) return newestBy!.correct(offer, latest)
       if (order === 'same' || order === 'older') return this.#repeat(index)
     }
@@ -265,16 +265,16 @@ export class UniqueBy {
     return otherData(key, latestIndex, this.#differingFields(latest, payload), advice)
   }
 
-  /** Reruns the schema last, which is slow. A newer record still needs that, because the schema may have generated its revision. */
-  #orderOf(offer: Candidate<Buffer>, stored: Entry<Buffer>): Order | 'same' | undefined {
+  /** Reruns the schema last, which is slow. A newer record needs that only if its revision may come from a coarse clock. */
+  #orderOf(offer: Candidate<Buffer>, stored: Entry<Buffer>): Order | 'same' | WalError | undefined {
     const { encoding } = this.#log
     if (stored.data.equals(offer.payload)) return 'same'
     const order = isReplaceable(stored) ? this.#newestBy?.compare(offer, stored) : undefined
-    if (order === 'older') return order
+    if (order === 'older' || typeof order === 'object') return order
     const isOtherData = order === 'newer' && this.#decodesDataOnly
     if (!isOtherData && isSameRecord(encoding, stored, offer.payload)) return 'same'
-    if (offer.converted === undefined) return order
-    return isSameInput(encoding, stored, offer.payload, this.#unconverted(offer.converted.from)) ? 'same' : order
+    if (!offer.isConverted || (order === 'newer' && !this.#newestBy!.isFromSchema)) return order
+    return isSameInput(encoding, stored, offer.payload, this.#unconverted(offer.data)) ? 'same' : order
   }
 
   /** The key's latest entry, and its committed ones. */

@@ -7,6 +7,7 @@ import { printable } from '../../util/printable.js'
 
 const MAX_FIELD_LIST_LENGTH = 200
 
+const REVISION_RULE = 'newestBy() must return a number, a Date or an ISO 8601 string'
 const ADD_NEWEST_BY =
   "To store corrections, let 'newestBy' (--newest-by) return a stored field that rises with each change. Do not change the id."
 
@@ -36,6 +37,16 @@ export function mixedRevisions(key: string): Error {
   )
 }
 
+export function generatedRevision(): Error {
+  return refusedResult(
+    'newestBy() returned a value that the schema generates, such as the current time, so an old record would replace its correction. Remove that default: a record without a revision counts as the oldest',
+  )
+}
+
+export function noStoredRevision(index: number): Error {
+  return refusedResult(`${REVISION_RULE}, but does not for entry ${index}. Return null if that counts as the oldest`)
+}
+
 export function ownKey(): WalError {
   return invalidOption(
     "With 'uniqueBy', the id is the key, so an entry cannot have another key, 'expectedVersion' or 'deletes'",
@@ -59,6 +70,10 @@ export function mayLackIds(hasNewestBy: boolean): WalError {
 }
 
 // ---- Faults of a record
+
+export function noRevision(key: string): WalError {
+  return new WalError('WAL_INVALID_ENTRY', `${REVISION_RULE}, but does not for the id ${show(key)}`, { key })
+}
 
 export function deletedId(key: string, index: number): WalError {
   const message = `Entry ${index} has deleted the id ${show(key)}. This record was not stored. To skip such records, use 'onInvalid'.`
