@@ -90,6 +90,14 @@ it('stores a return to the first data if an upcast takes the revision from the e
   expect((await wal.replay().toArray()).map(({ data }) => data.cents)).toEqual([100, 200, 100])
 })
 
+it('takes null for absent at an equal revision, but not for a value', async () => {
+  const wal = track(await openMemoryWal({ encoding: json<Row>() }))
+  const copy = (fields: object) => ({ ...row('a', 1, 100), ...fields })
+  await importRows(wal, [copy({ note: null }), copy({}), copy({ link: null })])
+  await walError(importRows(wal, [copy({ note: 0 })]), 'WAL_MISMATCH')
+  expect(wal.lastIndex).toBe(1)
+})
+
 it('applies rotateBy to a correction', async () => {
   const wal = await simulatedFixtures()().openAs(json<Row>())
   await importRows(wal, CORRECTED, { rotateBy: ({ revision }: Row) => revision })

@@ -1,6 +1,6 @@
 import { decodeAsStored, encodeBytes, encodeData, inputFor, json, lineInputOf } from '../../codec/encodings/encoding.js'
 import { differOnlyInGenerated } from '../../codec/encodings/generated.js'
-import { attempt, FAILED } from '../../codec/encodings/json-tree.js'
+import { attempt, differences, FAILED, type Path, valueAt } from '../../codec/encodings/json-tree.js'
 import { encodeStructured, plainStructured, structuredWithoutPrototypes } from '../../codec/encodings/structured.js'
 import type { CursorOptions, LogCursor } from '../../common/backend/cursor.js'
 import type { LogBackend } from '../../common/backend/log.js'
@@ -202,7 +202,12 @@ function isConflict(error: unknown): error is WalError {
 }
 
 /** Equal values can have other bytes: encryption adds a nonce, and a sender may write properties in any order. */
-export function isSameRecord(encoding: Encoding<never, unknown>, stored: Entry<Buffer>, sent: Buffer): boolean {
+export function isSameRecord(
+  encoding: Encoding<never, unknown>,
+  stored: Entry<Buffer>,
+  sent: Buffer,
+  isNullAbsent = false,
+): boolean {
   if (stored.data.equals(sent)) return true
   const decoder = decoderForComparison(encoding)
   if (decoder === undefined) return false
@@ -211,7 +216,11 @@ export function isSameRecord(encoding: Encoding<never, unknown>, stored: Entry<B
 
   const storedValue = decodeAsStored(decoder, inputFor(decoder, stored.data), stored)
   const sentValue = decodeAsStored(decoder, inputFor(decoder, sent), stored)
-  return builtin('util').isDeepStrictEqual(storedValue, sentValue) && isPlainValue(sentValue)
+  const isEmptyInBoth = (path: Path) => (valueAt(storedValue, path) ?? valueAt(sentValue, path)) == null
+  const isSame =
+    builtin('util').isDeepStrictEqual(storedValue, sentValue) ||
+    (isNullAbsent && differences(storedValue, sentValue).every(isEmptyInBoth))
+  return isSame && isPlainValue(sentValue)
 }
 
 /**

@@ -272,7 +272,7 @@ export class UniqueBy {
     const order = isReplaceable(stored) ? this.#newestBy?.compare(offer, stored) : undefined
     if (order === 'older' || typeof order === 'object') return order
     const isOtherData = order === 'newer' && this.#decodesDataOnly
-    if (!isOtherData && isSameRecord(encoding, stored, offer.payload)) return 'same'
+    if (!isOtherData && isSameRecord(encoding, stored, offer.payload, order === 'equal')) return 'same'
     if (!offer.isConverted || (order === 'newer' && !this.#newestBy!.isFromSchema)) return order
     return isSameInput(encoding, stored, offer.payload, this.#unconverted(offer.data)) ? 'same' : order
   }
