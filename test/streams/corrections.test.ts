@@ -86,8 +86,9 @@ it('skips a repeat with reordered fields if an upcast takes the revision from th
 it('stores a return to the first data if an upcast takes the revision from the entry', async () => {
   const encoding = json<Row>({ upcast: (value, { index }) => ({ ...(value as Row), revision: index }) })
   const wal = await simulatedFixtures()().openAs(encoding)
-  for (const cents of [100, 200, 100]) await importRows(wal, [{ id: 'a', cents }])
-  expect((await wal.replay().toArray()).map(({ data }) => data.cents)).toEqual([100, 200, 100])
+  const repeated = { id: 'b', cents: 1 }
+  for (const cents of [100, 200, 100]) await importRows(wal, [repeated, { id: 'a', cents }])
+  expect((await wal.replay().toArray()).map(({ data }) => data.cents)).toEqual([1, 100, 200, 100])
 })
 
 it('takes null for absent at an equal revision, but not for a value', async () => {

@@ -191,8 +191,10 @@ export class UniqueBy {
     const { key, writtenKey, payload } = candidate
     const { writer } = this.#log
 
-    // An export usually repeats its rows in their earlier order, which spares the lookup.
-    const next = this.#originals?.matchNext(key, payload)
+    // An export usually repeats its rows in their earlier order, which spares the lookup. But if the revision can come
+    // from the metadata, the data of an old version may be the newest again.
+    const first = this.#newestBy === undefined || this.#decodesDataOnly ? (this.#originals ?? this.#fetched) : undefined
+    const next = first && (first.matchNext(key, payload) ?? this.#corrections?.matchNext(key, payload))
     if (next !== undefined) return this.#repeat(next)
 
     const latest = writer.conditions.latest(key)
