@@ -99,6 +99,16 @@ it('takes null for absent at an equal revision, but not for a value', async () =
   expect(wal.lastIndex).toBe(1)
 })
 
+it('compares a newer record of a deleted id with only its newest version', async () => {
+  const wal = await simulatedFixtures()().openAs(json<Row>())
+  await importRows(wal, CORRECTED)
+  await wal.deleteKey('a', row('a', 0, 0))
+  const seen: unknown[] = []
+  const newestBy = ({ revision }: Row) => seen.push(revision) && revision
+  await walError(importRows(wal, [row('a', 9, 900)], { newestBy }), 'WAL_MISMATCH')
+  expect(seen).toEqual([3, 9])
+})
+
 it('applies rotateBy to a correction', async () => {
   const wal = await simulatedFixtures()().openAs(json<Row>())
   await importRows(wal, CORRECTED, { rotateBy: ({ revision }: Row) => revision })

@@ -14,7 +14,7 @@ import { isDeletion } from '../../common/deletions.js'
 import { asCopy } from '../../common/depth.js'
 import { isErased } from '../../common/erased.js'
 import type { WalError } from '../../common/errors.js'
-import { NEWEST_RECORD } from '../../common/keys.js'
+import { findLatest, NEWEST_RECORD } from '../../common/keys.js'
 import { lacksDescriptor } from '../../common/shortage.js'
 import type { Entry, EntryInput } from '../../common/types/entries.js'
 import type { StreamInputOptions } from '../../common/types/write-streams.js'
@@ -254,13 +254,14 @@ export class UniqueBy {
 
     const isOneRecord = isLive(latest) && isReplaceable(latest)
     const isLatestEnough = latest.version === 1 || (isOneRecord && newestBy !== undefined)
-    for (const index of isLatestEnough ? [latestIndex] : this.#indexesOf(key, latestIndex)) {
+    for (let index = latestIndex; index > 0; index = isLatestEnough ? 0 : this.#indexBefore(key, index)) {
       const stored = index === latestIndex ? latest : this.#entryAt(index)
       if (stored === undefined) return 'unloaded'
       const order = isLive(stored) ? this.#orderOf(offer, stored) : undefined
       if (typeof order === 'object') return order
       if (order === 'newer' && isOneRecord) return newestBy!.correct(offer, latest)
       if (order === 'same' || order === 'older') return this.#repeat(index)
+      if (order === 'newer') break
     }
     if (!isLive(latest)) return deletedId(key, latestIndex)
     const advice = newestBy && (isOneRecord ? SAME_REVISION : HAS_OTHER_ENTRIES)
@@ -279,13 +280,11 @@ export class UniqueBy {
     return isSameInput(encoding, stored, offer.payload, this.#unconverted(offer.data)) ? 'same' : order
   }
 
-  /** The key's latest entry, and its committed ones. */
-  #indexesOf(key: string, latestIndex: number): number[] {
+  /** The key's newest committed entry before `index`, or 0. */
+  #indexBefore(key: string, index: number): number {
     const { keyIndex, writer, committedIndex } = this.#log
-    const range = { firstIndex: writer.conditions.firstIndex, lastIndex: Math.min(latestIndex - 1, committedIndex) }
-    const indexes = [latestIndex]
-    keyIndex.visit(key, range, index => indexes.push(index) > 0)
-    return indexes
+    const range = { firstIndex: writer.conditions.firstIndex, lastIndex: Math.min(index - 1, committedIndex) }
+    return findLatest(keyIndex, key, range).index
   }
 
   #differingFields(stored: Entry<Buffer>, sent: Buffer): string[] {
