@@ -70,6 +70,7 @@ function prototypeFor(name: StreamClass): object {
   for (let at = streams()[name].prototype; !Object.hasOwn(at, 'emit'); at = Object.getPrototypeOf(at))
     Object.assign(members, { ...Object.getOwnPropertyDescriptors(at), ...members })
   if (name !== 'Writable') mendOperators(members)
+  if (name !== 'Writable') members['pipe']!.value = withCaughtWrites(members['pipe']!.value)
   if (name !== 'Writable') members['unpipe']!.value = withoutStaleWaits(members['unpipe']!.value)
   // The destroy() that a Duplex inherits never calls back for queued writes.
   if (name === 'Duplex') members['destroy']!.value = streams().Writable.prototype.destroy
@@ -103,6 +104,27 @@ function unlessDestroyed(end: End): End {
     if (!this.destroyed || this.writableEnded) return end.apply(this, args)
     const callback = args.find(arg => typeof arg === 'function')
     return end.call(this, '', callback)
+  }
+}
+
+type Pipe = (this: NodeStream.Readable, target: NodeStream.Writable, options?: object) => unknown
+
+/** Wraps pipe(), so that an exception of write() fails that destination, as in Node.js 24, and does not end the process. */
+function withCaughtWrites(pipe: Pipe): Pipe {
+  return function (target, options) {
+    const position = this.listenerCount('data')
+    pipe.call(this, target, options)
+    const listener = this.listeners('data')[position] as ((chunk: unknown) => void) | undefined
+    function write(chunk: unknown): void {
+      try {
+        listener!(chunk)
+      } catch (error) {
+        target.destroy(error as Error)
+      }
+    }
+    // With that property, unpipe() removes the wrapper.
+    if (listener) this.off('data', listener).on('data', Object.assign(write, { listener }))
+    return target
   }
 }
 
