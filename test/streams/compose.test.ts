@@ -1,6 +1,6 @@
 import { once } from 'node:events'
 import { PassThrough, type Readable, Writable } from 'node:stream'
-import { pipeline } from 'node:stream/promises'
+import { finished, pipeline } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
 import { openMemoryWal } from '../../src/extensions/testing/index.js'
 import { type Entry, lines, text } from '../../src/index.js'
@@ -104,4 +104,18 @@ test.each(['transform()', 'lines()'])('compose() of %s fails with its sink', asy
   }
   await expect(pipeline(stage.compose(letters), sink)).rejects.toBe(failure)
   await until(() => stage.destroyed)
+})
+
+test('compose() of a finite read and a sink finishes', async () => {
+  await using wal = await openQuietLog()
+  const sink = new Writable({ objectMode: true, write: (_chunk, _encoding, done) => done() })
+  await finished(wal.readable({ live: false }).compose<Readable>(sink as never))
+  expect(sink.writableFinished).toBe(true)
+})
+
+test('compose() of lines() is a stage, which fails if its sink fails at the end', async () => {
+  const failure = new Error('not durable')
+  const final = (done: (error: Error) => void) => setImmediate(done, failure)
+  const sink = new Writable({ objectMode: true, write: (_chunk, _encoding, done) => done(), final })
+  await expect(pipeline(['a\n'], lines().compose<PassThrough>(sink as never))).rejects.toBe(failure)
 })

@@ -54,14 +54,14 @@ function lazyBase<Name extends StreamClass>(name: Name): Streams[Name] {
   return LazyBase as unknown as Streams[Name]
 }
 
-/** Methods that return a new Readable, which reads the stream with an async generator. */
+/** Methods that return a new stream, which can read this one with an async generator. */
 export const OPERATORS = ['map', 'filter', 'flatMap', 'drop', 'take', 'compose'] as const
 
 const prototypes: { [Name in StreamClass]?: object } = {}
 
 /**
  * Puts readable-stream's members on top of the prototype of Node's class, because Koa, hapi and the AWS SDK recognize
- * streams with `instanceof`. The only Duplex is transform(), whose public type is Transform.
+ * streams with `instanceof`. A Duplex gets that of Transform, which is the public type of transform().
  */
 function prototypeFor(name: StreamClass): object {
   if (prototypes[name] !== undefined) return prototypes[name]
@@ -88,7 +88,7 @@ function mendOperators(members: PropertyDescriptorMap): void {
       const derived = derive.apply(this, args)
       const { signal } = Object(args[1])
       if (signal) failOnAbort(this, signal)
-      return Object.setPrototypeOf(derived, prototypeFor('Readable'))
+      return Object.setPrototypeOf(derived, prototypeFor(operator === 'compose' ? 'Duplex' : 'Readable'))
     }
   }
 }

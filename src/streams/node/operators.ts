@@ -12,7 +12,6 @@ type Stage = (input: AsyncIterable<unknown>, options: { signal: AbortSignal }) =
 /** What compose() needs of readable-stream. */
 export interface Composing {
   readonly Duplex: { from(stage: (input: AsyncIterable<unknown>) => unknown): Duplex }
-  readonly Readable: Pick<typeof Readable, 'from'>
   compose(source: Readable, stage: unknown): Duplex
 }
 
@@ -41,12 +40,13 @@ export function composeWith(streams: Composing): Operator {
     }
     stages._destroy = destroyAtOnce
 
-    const output = callBefore(streams.Readable.from(stages), '_destroy', () => stages.destroy())
-    stages.on('error', error => output.destroy(error))
+    // Its _final() reports success as soon as the last stage has closed, even with an error.
+    const final = stages._final
+    if (stages.writable) stages._final = callback => final.call(stages, () => callback(Object(duplex).errored))
     // The source may have ended while the stage still works.
     const { signal } = Object(options)
     if (signal) failOnAbort(stages, signal)
-    return output
+    return stages
   }
 }
 
