@@ -122,7 +122,16 @@ export class FileLog<In, Out> extends WriterLog<In> implements LogBackend<Out, I
     const reads = new ReadSide(fs, clock, this, options)
     const onSaved = (segment: Segment) => this.#onFilesChanged(segment)
     const claimSpace = (segment: Segment, bytes: number) => this.usage.claimForFilter(segment, bytes)
-    const keyIndex = new FileKeyIndex({ fs, readSide: reads, logId: store.logId, logger, store, onSaved, claimSpace })
+    const keyIndex = new FileKeyIndex({
+      fs,
+      log: store,
+      readSide: reads,
+      logId: store.logId,
+      logger,
+      store,
+      onSaved,
+      claimSpace,
+    })
     this.#readSide = reads
     this.keyIndex = keyIndex
     this.#reads = new DecodedReads<Out>(this, reads)

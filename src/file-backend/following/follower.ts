@@ -166,7 +166,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     this.#deadWriterScan = new DeadWriterScan(config)
     this.changeIo = config.inlineIo && config.isLocal ? new InlineIo(clock) : undefined
     this.#side = new ReadSide(fs, clock, this, config)
-    this.keyIndex = new FileKeyIndex({ fs, readSide: this.#side, logId: this.logId, logger: config.logger })
+    this.keyIndex = new FileKeyIndex({ fs, log: this, readSide: this.#side, logId: this.logId, logger: config.logger })
     this.#reads = new DecodedReads<Out>(this, this.#side)
     this.#watcher = new ChangeWatcher({
       clock,

@@ -19,6 +19,7 @@ const MAX_OPEN_TABLES = 32
 export interface KeyFilesConfig {
   fs: FileSystem
   logger: Logger
+  log: { readonly erasures: number }
   /** Absent in a follower, which never writes these files. */
   store?: SegmentStore
   /** Called after a file of the segment was written. */
@@ -51,7 +52,7 @@ export class KeyFiles {
 
   tryLoad(slot: Slot): void {
     try {
-      slot.stored = new StoredKeyTable(tableIdentity(slot.segment), (target, length, offset) =>
+      slot.stored = new StoredKeyTable(this.#identityOf(slot.segment), (target, length, offset) =>
         readFullySync(this.#openFile(slot), target, length, offset),
       )
       slot.building = undefined
@@ -109,7 +110,7 @@ export class KeyFiles {
   saveTable(slot: Slot, memtable: KeyMemtable, store: SegmentStore): void {
     const path = keyTableName(slot.segment.path)
     const fill = async (file: File) => {
-      const steps = memtable.encode(tableIdentity(slot.segment))
+      const steps = memtable.encode(this.#identityOf(slot.segment))
       let step = steps.next()
       for (; !step.done; step = steps.next())
         await (step.value === undefined ? nextTurn() : writeFully(file, step.value.bytes, step.value.position))
@@ -156,8 +157,8 @@ export class KeyFiles {
     await this.saving
     for (const slot of this.#files.keys()) this.closeFile(slot)
   }
-}
 
-function tableIdentity({ header, firstIndex, lastIndex, end }: Segment): TableIdentity {
-  return { salt: header.salt, firstIndex, lastIndex, commitCrc: end.commitCrc }
+  #identityOf({ header, firstIndex, lastIndex, end }: Segment): TableIdentity {
+    return { salt: header.salt, firstIndex, lastIndex, commitCrc: end.commitCrc, erasures: this.#config.log.erasures }
+  }
 }
