@@ -77,9 +77,9 @@ const RULES = {
     retire:
       'Only if its archive is retired, pass its name to deleteConsumer(), or wait for its hold to end, which takes at most an hour.',
   },
-  /** A snapshotStore() in the log. Nothing can make it save, so a limit passes it too. */
+  /** A snapshotStore() in the log. */
   'snapshot-store': {
-    stops: [...MANUAL, 'deleteConsumed', 'forcedTrim'],
+    stops: [...UNFORCED, 'forcedTrim'],
     label: name => `snapshot store '${name}'`,
     step: name =>
       `The state in ${name} cannot be recovered without the entries after its newest usable snapshot. Let its program save a newer one. Only if that state is no longer needed, move ${name} out of the log.`,

@@ -15,8 +15,7 @@ const MAX_POLL_MS = 100
 export interface StoredHolds {
   /** As of the last refresh. */
   list(): Hold[]
-  /** Reads at least the holds that stop `deleter`. */
-  refresh(deleter: Deleter): Promise<void>
+  refresh(): Promise<void>
   /** Reads what it can without waiting, and returns whether that was everything. */
   refreshSync?(): boolean
   /** Whether another process has moved or deleted the checkpoint with this name since this one has loaded it. */
@@ -64,6 +63,11 @@ export class Holds implements HoldList {
     return this.#isMarkedEventStore || hasFact(this.#config.log, IS_EVENT_STORE)
   }
 
+  /** Whether the last refresh has found a saved state that has no checkpoint. */
+  get hasSavedStates(): boolean {
+    return this.#config.stored.list().some(hold => hold.listedAs !== undefined)
+  }
+
   markEventStore(): void {
     this.#isMarkedEventStore = true
   }
@@ -89,7 +93,9 @@ export class Holds implements HoldList {
       if (checkpoint !== undefined) others.delete(checkpoint)
       return holdOf(reader, checkpoint)
     })
-    return [...own, ...this.#stopping(deleter, others)]
+    // A listed name holds every entry only until its state has been saved.
+    const saved = new Set(Array.from(others, hold => hold.listedAs))
+    return [...own, ...this.#stopping(deleter, others)].filter(hold => !(hold.lacksCheckpoint && saved.has(hold.name)))
   }
 
   /**
@@ -125,8 +131,8 @@ export class Holds implements HoldList {
   }
 
   /** Brings list() up to date with the holds that other processes have stored. */
-  refresh(deleter: Deleter): Promise<void> {
-    return this.#config.stored.refresh(deleter)
+  refresh(): Promise<void> {
+    return this.#config.stored.refresh()
   }
 
   /** Returns whether list() is now up to date without refresh(). */
@@ -146,7 +152,7 @@ export class Holds implements HoldList {
 
   /** Where `keepHeld: true` stops. Callers truncate up to the result, so it rests only on durable checkpoints. */
   async confirmLowest(liveIndex?: number): Promise<LowestHold | undefined> {
-    if (!this.refreshSync()) await this.refresh('keepHeld')
+    if (!this.refreshSync()) await this.refresh()
     let lowest: LowestHold | undefined
     for (const { name, kind, heldFrom: from } of this.list('keepHeld', liveIndex)) {
       if (from < (lowest?.from ?? Infinity)) lowest = { name, kind, from }
@@ -172,7 +178,7 @@ export class Holds implements HoldList {
       if (holds.length === 0 || !holds.every(hold => hold.isRemote || hold.isRunning)) return
       if (systemClock.monotonic() - startedAt >= minimum(holds.map(patienceFor))) return
       await pauseOrAbort(systemClock, delayMs)
-      if (holds.some(hold => hold.isRemote)) await this.refresh('truncateBefore')
+      if (holds.some(hold => hold.isRemote)) await this.refresh()
     }
   }
 }

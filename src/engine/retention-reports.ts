@@ -74,7 +74,7 @@ export class RetentionReports {
 
   /** A consumer that is neither running nor listed is probably retired, so it gets no time for its first advance. */
   isExpected(hold: Hold): boolean {
-    return hold.isRunning || isListed(this.#options, viewOfHold(hold.name) ?? hold.name)
+    return hold.isRunning || isListed(this.#options, hold.listedAs ?? viewOfHold(hold.name) ?? hold.name)
   }
 
   #isRoutine(hold: Hold): boolean {

@@ -51,7 +51,7 @@ const TABLE: Record<keyof typeof READERS, ('keeps' | 'refuses' | 'deletes')[]> =
   'a view': ['keeps', 'refuses', 'keeps', 'keeps', 'refuses', 'keeps'],
   "the writer's shipper": ['keeps', 'refuses', 'keeps', 'keeps', 'deletes', 'deletes'],
   'a separate shipper': ['deletes', 'refuses', 'keeps', 'keeps', 'deletes', 'deletes'],
-  'a snapshot store': ['deletes', 'refuses', 'keeps', 'keeps', 'deletes', 'keeps'],
+  'a snapshot store': ['keeps', 'refuses', 'keeps', 'keeps', 'deletes', 'keeps'],
   'aggregates()': ['refuses', 'refuses', 'keeps', 'refuses', 'deletes', 'deletes'],
 }
 const NEEDS_FILES = /shipper|limit|trim/

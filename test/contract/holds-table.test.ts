@@ -33,7 +33,7 @@ test('the holds of a closed log can be read, the lowest first', async () => {
   await snapshotStore(`${wal.directory}/snapshots/state`).save(wal, 2, 'state')
   await wal.close()
   expect(await readHolds(nodeFileSystem, wal.directory)).toMatchObject([
-    { label: "snapshot store 'snapshots/state'", from: 3, pausesLog: false },
+    { label: "snapshot store 'snapshots/state'", from: 3, pausesLog: true },
     { label: "consumer 'mirror'", from: 5, pausesLog: true },
   ])
 })

@@ -21,7 +21,7 @@ export interface HoldList {
   /** Holds the live events from now on. The log stores that fact only later, or not at all on a full disk. */
   markEventStore(): void
   list(deleter: Deleter, liveIndex?: number): Hold[]
-  refresh(deleter: Deleter): Promise<void>
+  refresh(): Promise<void>
   refreshSync(): boolean
   confirmLowest(liveIndex?: number): Promise<LowestHold | undefined>
   waitForRunning(behind: () => Hold[]): Promise<void>
@@ -46,6 +46,8 @@ export interface Hold extends HoldIdentity {
   readonly isRunning?: boolean
   /** Set if another process moves the hold. Nothing tells whether that process is running. */
   readonly isRemote?: boolean
+  /** The name under which `retention.holdForConsumers` may list a saved state that has no checkpoint. */
+  readonly listedAs?: string
   /** Set if the reader is in this process. */
   readonly reader?: RetentionHold
 }

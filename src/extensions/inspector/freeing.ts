@@ -16,7 +16,7 @@ const OUT_OF_DATE = 'The summary is out of date, so nothing was changed.'
 export async function listHolds({ fs, reader }: InspectedLog): Promise<{ holds: HoldReport[] | undefined }> {
   const own = internalsOf(reader)!.log.retention?.holds
   if (own === undefined) return { holds: fs && (await readHolds(fs, reader.directory)) }
-  await own.refresh('trim')
+  await own.refresh()
   return { holds: reportHolds(own.list('trim')) }
 }
 

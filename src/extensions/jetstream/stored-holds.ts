@@ -1,7 +1,7 @@
 import { markedHolds, unstartedHold } from '../../checkpoints/marks.js'
 import { isConsumerName } from '../../checkpoints/name.js'
 import type { Hold } from '../../common/backend/holds.js'
-import { type Deleter, holdKind, stops, viewHoldName } from '../../common/hold-kind.js'
+import { holdKind, viewHoldName } from '../../common/hold-kind.js'
 import { listedConsumers, type ResolvedRetention } from '../../common/options.js'
 import { fixedHold, type StoredHolds } from '../../engine/holds.js'
 import { SNAPSHOTS_NAME } from '../../segments/model/name.js'
@@ -58,12 +58,10 @@ export class BucketHolds implements StoredHolds {
     ]
   }
 
-  async refresh(deleter: Deleter): Promise<void> {
+  async refresh(): Promise<void> {
     const { store, checkpoints } = this.#config
-    if (stops('snapshot-store', deleter)) {
-      const { control, end } = store.state
-      await this.#stores.refresh(await this.#listStores(), { ...control, lastIndex: end.nextIndex - 1 })
-    }
+    const { control, end } = store.state
+    await this.#stores.refresh(await this.#listStores(), { ...control, lastIndex: end.nextIndex - 1 })
     await checkpoints.refresh({ exact: true })
   }
 

@@ -1,6 +1,5 @@
 import type { Hold, RetentionHold } from '../../common/backend/holds.js'
 import { reasonOf } from '../../common/errors.js'
-import { HOLD_KINDS, HOLD_RULES, stops } from '../../common/hold-kind.js'
 import type { ResolvedRetention } from '../../common/options.js'
 import type { Logger } from '../../common/types/opening.js'
 import type { WalStats } from '../../common/types/reports.js'
@@ -57,6 +56,8 @@ export interface RetentionHost extends Omit<WarningsHost, 'sizeOf'> {
 
 /** The longest interval between two checks. Checks are needed because a hold can advance without notice. */
 const IDLE_MS = 5000
+/** The same for a paused log with a hold whose reader it cannot see. */
+const PAUSED_MS = 100
 const MIN_DELAY_MS = 10
 /**
  * How long the deletion of a segment waits for replays. The limit is for the deletion, and not for each reader, or one
@@ -357,7 +358,7 @@ export class RetentionManager {
     await ages?.update()
     await this.#refreshHolds()
     await usage.measure()
-    if (this.holds.readers('limit').length > 0) {
+    if (this.holds.list('limit').length > 0) {
       const free = (await orUndefined(freeBytes?.())) ?? Infinity
       this.#warnings.warn(this.#options!, this.#expired(), free)
     }
@@ -374,11 +375,10 @@ export class RetentionManager {
     else if (shortage !== 'disk-full') await this.#sealOnlySegment()
   }
 
-  /** If the stored holds cannot be read, the last ones stay. The limits must apply all the same. */
-  async #refreshHolds(): Promise<void> {
-    const deleter = this.#options!.deleteConsumed ? 'deleteConsumed' : 'limit'
-    const hasMarks = HOLD_KINDS.some(kind => HOLD_RULES[kind].mark !== undefined && stops(kind, deleter))
-    if (hasMarks) await bestEffort(this.holds.refresh(deleter))
+  /** Only 'drop-oldest' deletes without knowing the stored holds. */
+  #refreshHolds(): Promise<unknown> {
+    const refreshing = this.holds.refresh()
+    return this.#options!.whenFull === 'pause' ? refreshing : bestEffort(refreshing)
   }
 
   /**
@@ -544,11 +544,12 @@ export class RetentionManager {
   /** Schedules the next pass for when the oldest segment expires, at most `IDLE_MS` from now. */
   #sleep(): void {
     if (this.#options === undefined || this.#stopped) return
+    const idleMs = this.#shortage !== undefined && this.holds.hasSavedStates ? PAUSED_MS : IDLE_MS
     const { maxAgeMs } = this.#options.limits
     const oldest = this.#host.segments()[0]
     const age = oldest?.sealed ? this.#ageReader()(oldest) : undefined
     const untilDue = age === undefined ? (this.#host.ages?.waitMs ?? 0) : maxAgeMs - age + 1
-    this.#wakeIn(untilDue <= 0 ? IDLE_MS : Math.min(IDLE_MS, Math.max(MIN_DELAY_MS, untilDue)))
+    this.#wakeIn(untilDue <= 0 ? idleMs : Math.min(idleMs, Math.max(MIN_DELAY_MS, untilDue)))
   }
 
   #wakeIn(delayMs: number): void {

@@ -16,7 +16,8 @@ export class RetentionWarnings {
   /** Whether every hold that needed a sealed segment was running or listed, as of the last call of warn(). */
   areLaggingExpected = false
   readonly #host: WarningsHost
-  readonly #reportedBytes = new WeakMap<object, number>()
+  /** By reader, or by the name of a stored hold. */
+  #reportedBytes = new Map<unknown, number>()
 
   constructor(host: WarningsHost) {
     this.#host = host
@@ -38,12 +39,14 @@ export class RetentionWarnings {
     const lagging = holds.needing('limit', segments.at(-1)!.firstIndex - 1)
     this.areLaggingExpected = lagging.every(hold => hold.kind === 'write-stream' || reports.isExpected(hold))
     reports.observeHolds(holds.neededFrom('limit'), lagging.length > 0)
+    const reported = this.#reportedBytes
+    this.#reportedBytes = new Map()
     for (const hold of readers) {
-      const reportedBytes = this.#reportedBytes.get(hold.reader ?? hold) ?? 0
+      const reportedBytes = reported.get(hold.reader ?? hold.name) ?? 0
       const neededBytes = this.bytesFrom(segments.slice(0, -1), hold.neededFrom)
       const isLarge = neededBytes >= maxBytes / 2
       const heldBytes = isLarge ? neededBytes : this.bytesFrom(expired, hold.heldFrom)
-      this.#reportedBytes.set(hold.reader ?? hold, heldBytes)
+      this.#reportedBytes.set(hold.reader ?? hold.name, heldBytes)
       if (heldBytes > reportedBytes) reports.held(hold, heldBytes, maxBytes, onlyPauses)
       else if (heldBytes > 0) reports.stillHeld(hold, heldBytes, maxBytes, onlyPauses)
     }

@@ -1,4 +1,5 @@
 /* Reads the holds in the directory of a log, for its writer and for the tools that work without one. */
+import { dirname } from 'node:path'
 import { listFiles, listFilesSync } from '../../checkpoints/checkpoint-directory.js'
 import { readCheckpoint } from '../../checkpoints/checkpoint-file.js'
 import { markedHolds, unstartedHold, unstartedNames } from '../../checkpoints/marks.js'
@@ -8,11 +9,12 @@ import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { FileSystem } from '../../common/backend/file-system.js'
 import type { Hold } from '../../common/backend/holds.js'
 import type { SnapshotMetadata } from '../../common/backend/snapshot-medium.js'
-import { type Deleter, holdKind, stops, viewHoldName } from '../../common/hold-kind.js'
+import { type Deleter, holdKind, viewHoldName } from '../../common/hold-kind.js'
 import { firstUnprocessed } from '../../common/position.js'
 import { type HoldReport, reportHolds } from '../../engine/hold-advice.js'
 import { fixedHold, Holds, type StoredHolds } from '../../engine/holds.js'
 import { withIoErrors } from '../../file-system/io-error.js'
+import { syncDirectory } from '../../file-system/sync-directory.js'
 import { buildChain } from '../../segments/catalog/chain.js'
 import { readCatalog, readManifest, readSegmentFiles } from '../../segments/catalog/load.js'
 import { mergeEpochs } from '../../segments/model/epoch.js'
@@ -22,7 +24,7 @@ import type { LogExtent } from '../../segments/snapshots/snapshot-fit.js'
 import { listSnapshots, listViews } from '../../segments/snapshots/snapshot-folder.js'
 import { StoreHolds } from '../../segments/snapshots/store-holds.js'
 import { type Clock, systemClock } from '../../util/clock.js'
-import { withClosing } from '../../util/promises.js'
+import { settled, withClosing } from '../../util/promises.js'
 
 interface DirectoryHoldsConfig {
   fs: FileSystem
@@ -38,14 +40,15 @@ export class DirectoryHolds implements StoredHolds {
   readonly #consumers: string
   readonly #stores: StoreHolds
   #readers: Hold[] = []
+  #refreshing: Promise<unknown> = Promise.resolve()
 
   constructor(config: DirectoryHoldsConfig) {
-    const { fs, directory } = config
+    const { fs, directory, isWriter } = config
     this.#config = config
     this.#consumers = `${directory}/${CONSUMERS_NAME}`
     this.#stores = new StoreHolds({
       list: store => listSnapshots(fs, directory, store),
-      readIfIntact: path => readIfIntact(fs, path),
+      readIfIntact: path => readIfIntact(fs, path, isWriter),
     })
   }
 
@@ -53,11 +56,17 @@ export class DirectoryHolds implements StoredHolds {
     return [...this.#readers, ...this.#stores.holds]
   }
 
-  async refresh(deleter: Deleter): Promise<void> {
+  /** One at a time, so that an older listing never replaces a newer one. */
+  refresh(): Promise<void> {
+    const refreshed = this.#refreshing.then(() => this.#read())
+    this.#refreshing = settled(refreshed)
+    return refreshed
+  }
+
+  async #read(): Promise<void> {
     const { fs, directory, log } = this.#config
     const files = await listFiles(fs, this.#consumers)
     this.#readers = this.#readersAmong(files)
-    if (!stops('snapshot-store', deleter)) return
     await withIoErrors('reading the snapshots in', directory, async () =>
       this.#stores.refresh(storesAmong(await listViews(fs, directory), files), log),
     )
@@ -99,11 +108,12 @@ function storesAmong(folders: readonly string[], checkpoints: readonly string[])
   return folders.filter(name => !checkpoints.includes(viewHoldName(name)))
 }
 
-/** A file that cannot be read counts as damaged, which keeps more entries. */
-async function readIfIntact(fs: FileSystem, path: string): Promise<SnapshotMetadata | undefined> {
+/** A file that cannot be read counts as damaged, which keeps more entries. Its save may not have synced its name. */
+async function readIfIntact(fs: FileSystem, path: string, sync: boolean): Promise<SnapshotMetadata | undefined> {
   try {
     const file = await fs.open(path, 'read')
     const result = await withClosing(file, async () => checkSnapshot(file, await file.size(), () => undefined))
+    if (sync) await syncDirectory(fs, dirname(path))
     return 'metadata' in result ? result.metadata : undefined
   } catch {
     return undefined
@@ -111,7 +121,7 @@ async function readIfIntact(fs: FileSystem, path: string): Promise<SnapshotMetad
 }
 
 /** Reads the segments and the holds of a log without opening it. */
-export async function readStoredLog(fs: FileSystem, directory: string, manifest: Manifest, deleter: Deleter = 'trim') {
+export async function readStoredLog(fs: FileSystem, directory: string, manifest: Manifest) {
   const format = createFormat(manifest.format, manifest.logId)
   const chain = buildChain(await readSegmentFiles(fs, directory, format, await readCatalog(fs, directory)), manifest)
   // A consumer also needs the entries that replaced those it had read. The manifest has only the recent epochs, but each
@@ -124,12 +134,12 @@ export async function readStoredLog(fs: FileSystem, directory: string, manifest:
   const log = { ...manifest, epochs, firstIndex: chain.firstIndex, lastIndex }
   const stored = new DirectoryHolds({ fs, clock: systemClock, directory, log, isWriter: false })
   const holds = new Holds({ log, stored })
-  await holds.refresh(deleter)
+  await holds.refresh()
   return { chain, holds }
 }
 
 /** Who holds the entries of the log in `directory`, whether or not it has a writer. Takes no lock. */
 export async function readHolds(fs: FileSystem, directory: string, deleter: Deleter = 'trim'): Promise<HoldReport[]> {
-  const { holds } = await readStoredLog(fs, directory, await readManifest(fs, directory), deleter)
+  const { holds } = await readStoredLog(fs, directory, await readManifest(fs, directory))
   return reportHolds(holds.list(deleter))
 }

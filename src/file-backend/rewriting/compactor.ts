@@ -146,6 +146,7 @@ class Compaction {
     const { store, watermarks } = writer
     await abortable(writer.syncCommitted(), this.#signal)
     await abortable(retention.settleHolds(watermarks.durableIndex), this.#signal)
+    await abortable(retention.holds.refresh(), this.#signal)
     const { plan, holds } = await this.#inWriteQueue(() => {
       const holds = retention.holds.list('compact')
       const { firstIndex, compactedIndex } = store

@@ -41,7 +41,7 @@ export class StoreHolds {
       // Without a usable snapshot, the program replays the whole log.
       const from = usable.length === 0 ? log.firstIndex : loadedIndex(usable) + 1
       if (snapshots.length > 0 && from >= log.firstIndex)
-        holds.push(fixedHold(`${SNAPSHOTS_NAME}/${store}`, 'snapshot-store', from))
+        holds.push({ ...fixedHold(`${SNAPSHOTS_NAME}/${store}`, 'snapshot-store', from), listedAs: store })
     }
     this.#intact = intact
     this.holds = holds
