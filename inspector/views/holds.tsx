@@ -88,6 +88,7 @@ export function Holds({ state }: { state: State }) {
 
 /** A running writer keeps a listed name that has no checkpoint for as long as its options list it. */
 function canDelete({ name, kind }: HoldReport, { isWriter, consumers = [] }: State): boolean {
+  if (kind === 'follower-view') return true
   return (kind === 'consumer' || kind === 'shipper') && (!isWriter || consumers.some(known => known.name === name))
 }
 

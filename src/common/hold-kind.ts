@@ -53,6 +53,14 @@ const RULES = {
     step: () =>
       `Call subscribe() on the view of scanLog(), so that it saves. If it is running, look for "snapshot postponed" in the logger's output.`,
   },
+  /** A scanLog() view on a follower of files. */
+  'follower-view': {
+    stops: [...UNFORCED, 'forcedTrim'],
+    mark: 'view',
+    label: name => `view '${viewOfMark(name)}' of a follower (hold '${name}')`,
+    step: name =>
+      `Run that view, so that it saves. Only if its directory is gone or retired, call deleteView(wal, '${viewOfMark(name)}'), or delete the consumer '${name}'.`,
+  },
   /** The checkpoint that the writer's shipper leaves behind. */
   shipper: {
     stops: UNFORCED,
@@ -134,8 +142,20 @@ export function belongsInCopy(name: string): boolean {
 /** The consumer name of a shipper's checkpoint. The end of the location is for people, and the hash makes it unique. */
 export function shipperName(archive: string): string {
   const label = /[\w-]{0,40}$/.exec(archive)![0]
-  const hash = builtin('crypto').createHash('sha256').update(archive).digest('hex')
-  return `${SHIPPER_PREFIX}${label}-${hash.slice(0, 8)}`
+  return `${SHIPPER_PREFIX}${label}-${hashOf(archive)}`
+}
+
+/** The name of the hold of a follower's view. Each directory that keeps the view has its own. */
+export function viewMarkName(view: string, directory: string): string {
+  return `${view}.${hashOf(directory)}`
+}
+
+export function viewOfMark(name: string): string {
+  return name.slice(0, name.lastIndexOf('.'))
+}
+
+function hashOf(location: string): string {
+  return builtin('crypto').createHash('sha256').update(location).digest('hex').slice(0, 8)
 }
 
 /** The consumer name of the hold of a scanLog() view. */

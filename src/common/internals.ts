@@ -136,6 +136,8 @@ export interface ViewHold {
   readonly storedIndex: number | undefined
   /** Rereads an unusable checkpoint. Throws if that lacks a file descriptor, because a new view would then look lost. */
   retryLoad(): void
+  /** A follower's hold begins with each start. This never advances it. */
+  startAt?(position: string): Promise<void>
   move(position: string): Promise<void>
   /** Restarts the stall timer. */
   recordProgress(): void

@@ -23,6 +23,10 @@ async function ship(log: Parameters<typeof shipWal>[0]): Promise<void> {
 const READERS = {
   'a consumer': wal => consumerAt(wal, 2),
   'a view': wal => firstValueFrom(scanLog(wal, 'count', COUNT)),
+  async "a follower's view"(wal) {
+    await using follower = await followWal(wal.directory, { encoding: text() })
+    await firstValueFrom(scanLog(follower, 'count', { ...COUNT, directory: `${wal.directory}/elsewhere` }))
+  },
   "the writer's shipper": ship,
   async 'a separate shipper'(wal) {
     await using follower = await followWal(wal.directory, { encoding: text() })
@@ -49,12 +53,13 @@ const DELETERS = {
 const TABLE: Record<keyof typeof READERS, ('keeps' | 'refuses' | 'deletes')[]> = {
   'a consumer': ['keeps', 'refuses', 'keeps', 'keeps', 'deletes', 'deletes'],
   'a view': ['keeps', 'refuses', 'keeps', 'keeps', 'refuses', 'keeps'],
+  "a follower's view": ['keeps', 'refuses', 'keeps', 'keeps', 'deletes', 'keeps'],
   "the writer's shipper": ['keeps', 'refuses', 'keeps', 'keeps', 'deletes', 'deletes'],
   'a separate shipper': ['deletes', 'refuses', 'keeps', 'keeps', 'deletes', 'deletes'],
   'a snapshot store': ['keeps', 'refuses', 'keeps', 'keeps', 'deletes', 'keeps'],
   'aggregates()': ['refuses', 'refuses', 'keeps', 'refuses', 'deletes', 'deletes'],
 }
-const NEEDS_FILES = /shipper|limit|trim/
+const NEEDS_FILES = /shipper|follower|limit|trim/
 
 async function truncate({ open }: Fixture, keepHeld: boolean | undefined): Promise<void> {
   await using wal = await open()

@@ -1,5 +1,5 @@
 import { WalError } from '../../common/errors.js'
-import { viewHoldName, viewOfHold } from '../../common/hold-kind.js'
+import { HOLD_RULES, viewHoldName, viewOfHold } from '../../common/hold-kind.js'
 import { viewAdvice, viewAdviceForFiles } from '../../common/view-advice.js'
 import { notAConsumer } from '../../consumers/arguments.js'
 import type { HoldReport } from '../../engine/hold-advice.js'
@@ -79,7 +79,7 @@ export async function run(
 async function otherHolds(stored: StoredLog, consumers: readonly { name: string }[]): Promise<HoldReport[]> {
   const known = new Set(consumers.map(({ name }) => viewOfHold(name) ?? name))
   const holds = (await stored.holds?.()) ?? []
-  return holds.filter(({ name, kind }) => (kind === 'consumer' || kind === 'separate-shipper') && !known.has(name))
+  return holds.filter(({ name, kind }) => (kind === 'consumer' || HOLD_RULES[kind].mark) && !known.has(name))
 }
 
 function otherHoldText({ name, kind, label, from }: HoldReport): string {

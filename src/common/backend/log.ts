@@ -34,6 +34,8 @@ export interface Follower {
   refreshOrFail?(): Promise<void>
   /** Like refresh(), but also waits briefly for entries that the writer has acknowledged and not published yet. */
   reachWriter(): Promise<void>
+  /** Only on files. The first index in the newer half of the segments. */
+  readonly middleIndex?: number
   /** See `WalBase.catchUp`. */
   catchUp(signal?: AbortSignal): Promise<void>
   /** Only on a shared log, whose readers must not notice a lag. Catches up, and returns the log's end at the call. */

@@ -1,6 +1,12 @@
-import { viewHoldName } from '../../common/hold-kind.js'
+import { markView, NOT_WRITABLE } from '../../checkpoints/marks.js'
+import { viewHoldName, viewMarkName } from '../../common/hold-kind.js'
 import { internalsOf, type ViewHold } from '../../common/internals.js'
+import { parsePosition } from '../../common/position.js'
 import type { WalBase } from '../../common/types/log.js'
+import { withAccessOf } from '../../file-system/file-mode.js'
+import { withIoErrors } from '../../file-system/io-error.js'
+import { makeDirectory } from '../../file-system/sync-parent.js'
+import { CONSUMERS_NAME, MANIFEST_NAME } from '../../segments/model/name.js'
 import type { View } from './options.js'
 
 /** Returns what keeps the entries after a view's snapshot. */
@@ -14,12 +20,15 @@ export function isStoredAfter({ storedIndex = 0 }: ViewHold, index: number): boo
   return storedIndex > index && storedIndex !== Infinity
 }
 
-/** A follower stores no hold. It can only see one of the writer, and move that through the option `moveHold`. */
+/** A follower cannot store a checkpoint. It keeps a mark, or moves a hold of the writer through the option `moveHold`. */
 class FollowerHold<T, State> implements ViewHold {
   /** `moveHold` moves an ordinary consumer of the writer, which should have the name of the view. */
   readonly name: string
   readonly #wal: WalBase<T>
   readonly #view: View<T, State>
+  /** Set by the first start. */
+  #markName = ''
+  #hasWarned = false
 
   constructor(wal: WalBase<T>, view: View<T, State>) {
     this.name = view.name
@@ -35,8 +44,37 @@ class FollowerHold<T, State> implements ViewHold {
     return hold?.checkpointIndex
   }
 
+  /** A deletion that has missed the mark takes only entries that the view then reads before its first save. */
+  async startAt(position: string): Promise<void> {
+    const { hasMark, snapshots } = this.#view
+    if (!hasMark) return
+    const { log, fileSystem } = internalsOf(this.#wal)!
+    // Each release of a program may reach the directory through another link.
+    await withIoErrors('creating', snapshots.directory, async () => {
+      await makeDirectory(fileSystem!, snapshots.directory)
+      const path = await fileSystem!.realPath?.(snapshots.directory)
+      this.#markName = viewMarkName(this.name, path ?? snapshots.directory)
+    })
+    await this.#mark(position, false)
+    await log.follower!.reachWriter()
+  }
+
   async move(position: string): Promise<void> {
-    await this.#view.moveHold?.(position)
+    await (this.#view.hasMark ? this.#mark(position, true) : this.#view.moveHold?.(position))
+  }
+
+  #mark(position: string, replace: boolean): Promise<void> {
+    const { log, fileSystem, logger } = internalsOf(this.#wal)!
+    const directory = `${log.name}/${CONSUMERS_NAME}`
+    const mark = { name: this.#markName, position: parsePosition(position)!, replace }
+    return withIoErrors('storing the hold of a view in', directory, async () => {
+      await markView(await withAccessOf(fileSystem!, `${log.name}/${MANIFEST_NAME}`), directory, mark).catch(cause => {
+        if (!NOT_WRITABLE.has(cause.code)) throw cause
+        const error = `This process may not write to ${directory}, so a deletion can end the view '${this.name}' for good. Make that directory writable, or pass hold: false`
+        if (!this.#hasWarned) logger?.warn({ log: log.name, view: this.name, error }, 'view holds no entries')
+        this.#hasWarned = true
+      })
+    })
   }
 
   recordProgress(): void {

@@ -97,10 +97,14 @@ export interface ScanLogOptions<T, State> {
   /**
    * Where a follower keeps snapshots of its own. It is required on a follower of files, and refused on a writer.
    *
-   * The snapshots are kept in `<directory>/<name>/`. **Such a view holds no entries, and no backup of the log includes
-   * it.**
+   * The snapshots are kept in `<directory>/<name>/`. **No backup of the log includes them.**
    */
   directory?: string | undefined
+  /**
+   * Pass `false` on a follower if the log need not wait for this view, as in a script with a temporary `directory`.
+   * @defaultValue `true`
+   */
+  hold?: boolean | undefined
   /**
    * With `directory`, gets the position of each saved snapshot, for `seek()` on a consumer of the writer.
    *
@@ -115,6 +119,8 @@ export interface View<T, State> extends ScanLogOptions<T, State> {
   snapshots: ViewStore<State>
   /** Whether it only loads what the writer's view of that name saves. */
   isReplica: boolean
+  /** Whether it holds its entries from another process. */
+  hasMark: boolean
   /** Whether its hold decides what is deleted. Otherwise a program may take its first state as the proof of a save. */
   mayStartUnsaved: boolean
 }
@@ -134,7 +140,8 @@ export function resolveView<T, State>(
   if (encoding === undefined && !isReplica) assertDefaultIsSafe('scanLog()', log)
   claimName(wal, name, 'scanLog()')
   const mayStartUnsaved = log.hasRetention || options.moveHold !== undefined
-  return { ...options, name, snapshots, isReplica, mayStartUnsaved }
+  const hasMark = directory !== undefined && !log.spansHosts && options.hold !== false && options.moveHold === undefined
+  return { ...options, name, snapshots, isReplica, hasMark, mayStartUnsaved }
 }
 
 /** The name of the hold has a prefix, and must be valid too. */
@@ -162,6 +169,7 @@ function checkArguments<T, State>(wal: WalBase<T>, name: string, options: ScanLo
     saveIntervalMs: rules.duration,
     skipGaps: rules.boolean,
     directory: rules.directory,
+    hold: rules.boolean,
     moveHold: rules.function,
   })
   checkMigrations(options)
@@ -170,8 +178,10 @@ function checkArguments<T, State>(wal: WalBase<T>, name: string, options: ScanLo
   const mayBeReplica = log.spansHosts && options.moveHold === undefined
   if (log.follower !== undefined && options.directory === undefined && !mayBeReplica)
     throw invalidOption("scanLog() needs a 'directory' for its snapshots on a follower of files, and with 'moveHold'")
-  if (log.follower === undefined && (options.directory ?? options.moveHold) !== undefined)
-    throw invalidOption("scanLog() takes no 'directory' or 'moveHold' on a writer, which keeps the view with its log")
+  if (log.follower === undefined && (options.directory ?? options.hold ?? options.moveHold) !== undefined)
+    throw invalidOption(
+      "scanLog() takes no 'directory', 'hold' or 'moveHold' on a writer, which keeps the view with its log",
+    )
   const isAlwaysHeld = isListed(consumers.retention, name) && consumers.retention?.whenFull === 'pause'
   if (log.hasRetention && !isAlwaysHeld) {
     throw invalidOption(

@@ -169,7 +169,14 @@ export class SaveSchedule<T, State> {
     // So an idle view saves once more, which removes erased data from its directory.
     if (this.#phase === 'due') return !this.#storage.isSavedOnlyAt(index)
     if (this.#hasMuchToReplay(index)) return true
-    return (this.#awaited !== undefined || this.#wal.status === 'paused') && !this.#storage.isSavedAt(index)
+    const lacksSpace = this.#awaited !== undefined || this.#wal.status === 'paused' || this.#holdsOlderHalf()
+    return lacksSpace && !this.#storage.isSavedAt(index)
+  }
+
+  /** A follower does not see that the log is full, so it saves before that can be its fault. */
+  #holdsOlderHalf(): boolean {
+    const { middleIndex = 0 } = internalsOf(this.#wal)!.log.follower ?? {}
+    return this.#view.hasMark && (this.#storage.saved?.index ?? Infinity) + 1 < middleIndex
   }
 
   #hasMuchToReplay(index: number): boolean {

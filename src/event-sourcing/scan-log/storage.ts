@@ -55,8 +55,9 @@ export class ViewStorage<T, State> {
 
     // After damage to the newest snapshot, or with a new revision, the view needs entries that its hold has released.
     // The hold moves before an initial state is saved. Otherwise a crash would leave what looks like a lost snapshot.
-    if (isStoredAfter(this.hold, startIndex) && !this.#isClosed)
-      await this.hold.move(loaded?.position ?? history.positionAt(startIndex))
+    const position = loaded?.position ?? history.positionAt(startIndex)
+    if (isStoredAfter(this.hold, startIndex) && !this.#isClosed) await this.hold.move(position)
+    await this.hold.startAt?.(position)
 
     this.#unprunedIndex = await this.#findUnprunedIndex(startIndex)
     const snapshot = loaded ?? (await this.#create(startIndex, result))

@@ -341,6 +341,10 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
 
   // ---- inspection and lifecycle
 
+  get middleIndex(): number {
+    return this.segments[this.segments.length >> 1]!.firstIndex
+  }
+
   segmentInfos(): SegmentInfo[] {
     return this.segments.map(segment => segment.info())
   }

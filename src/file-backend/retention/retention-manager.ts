@@ -223,6 +223,10 @@ export class RetentionManager {
       return false // The log has failed.
     }
     await this.#withPatience(this.#flushHolds())
+    if (this.#options?.whenFull === 'pause' && this.holds.hasSavedStates && oldest!.sealed)
+      await bestEffort(
+        this.holds.waitForRunning(() => this.holds.needing('limit', oldest!.lastIndex).filter(hold => hold.isRemote)),
+      )
     const { promise, resolve } = deferred<void>()
     this.#requests.set(resolve, shortage)
     this.check()
@@ -272,7 +276,7 @@ export class RetentionManager {
   async lastPass(): Promise<void> {
     const { ages, usage, writer, logger, directory } = this.#host
     if (this.#options === undefined || !this.#isStarted || this.#shortage !== undefined) return
-    const due = () => this.#decide().findLast(({ sealed }) => sealed)
+    const due = () => this.#newestDue()
     try {
       await ages?.endGracePeriod()
       await usage.measure()
@@ -433,7 +437,12 @@ export class RetentionManager {
 
   /** The newest segment that can be deleted now. */
   #removable(): Segment | undefined {
-    return this.#isStopped ? undefined : this.#decide().findLast(segment => segment.sealed)
+    return this.#isStopped ? undefined : this.#newestDue()
+  }
+
+  #newestDue(): Segment | undefined {
+    this.holds.refreshSync() // A follower's view may have started since the pass has.
+    return this.#decide().findLast(({ sealed }) => sealed)
   }
 
   /**

@@ -148,6 +148,7 @@ class Compaction {
     await abortable(retention.settleHolds(watermarks.durableIndex), this.#signal)
     await abortable(retention.holds.refresh(), this.#signal)
     const { plan, holds } = await this.#inWriteQueue(() => {
+      retention.holds.refreshSync() // A follower's view may have started meanwhile.
       const holds = retention.holds.list('compact')
       const { firstIndex, compactedIndex } = store
       const { durableIndex } = watermarks
