@@ -4,7 +4,7 @@ import { withStateDepth } from '../../common/depth.js'
 import type { Encoding } from '../../common/types/entries.js'
 import { invalidOption } from '../../common/validate.js'
 import { isBuiltIn } from './built-in.js'
-import { decodeData, encodeOwned } from './encoding.js'
+import { decodeData, encodeOwned, IS_STATE } from './encoding.js'
 
 export function encodeState<State>(encoding: Encoding<State, unknown>, state: State): Uint8Array {
   return withStateDepth(() => encodeOwned(encoding, state))
@@ -16,7 +16,8 @@ export function decodeState<State>(
   bytes: Buffer,
   { index, timestamp }: { index: number; timestamp: number },
 ): State {
-  return decodeData(encoding, bytes, index, { index, term: 0, timestamp, checksum: 0 })
+  const entry = Object.defineProperty({ index, term: 0, timestamp, checksum: 0 }, IS_STATE, {})
+  return decodeData(encoding, bytes, index, entry)
 }
 
 /**
