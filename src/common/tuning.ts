@@ -131,11 +131,8 @@ export const defaultSizes = {
 
   /** Chunks that a stream accepts before yielding to the event loop. */
   chunksPerTurn: 1024,
-  /** The time from one commit to the next, if nobody waits for it. See Linger. */
-  lingerMs: 10,
-  /** The same for a commit that has `bulkEntries` already. The docs state both times. */
-  bulkLingerMs: 50,
-  bulkEntries: 1024,
+  /** The time from one commit to the next, if nobody waits for it. See Linger. The docs state it. */
+  lingerMs: 50,
 }
 
 export type Sizes = typeof defaultSizes

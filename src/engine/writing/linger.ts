@@ -17,10 +17,8 @@ export class Linger {
   }
 
   /** Returns false if the next commit is due. Otherwise the queue runs again when it is, or at end(). */
-  delay(entries: number): boolean {
-    // Only an import collects that many entries in a moment, and larger commits save it much CPU.
-    const intervalMs = entries < sizes.bulkEntries ? sizes.lingerMs : sizes.bulkLingerMs
-    const restMs = this.#lastCommitAt + intervalMs - this.#clock.monotonic()
+  delay(): boolean {
+    const restMs = this.#lastCommitAt + sizes.lingerMs - this.#clock.monotonic()
     // No timer is shorter.
     if (restMs < 1) return false
     this.#cancelTimer ??= this.#clock.setTimer(this.end, restMs, { keepAlive: true })

@@ -469,7 +469,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
   #lingers(commit: Commit): boolean {
     const isAlone = commit === this.builder.openCommit && this.queue.items.length === 1
     const isAwaited = commit.demand !== 'patient' || this.#commitWaiters.size > 0 || this.backlog.isAwaited
-    if (this.mayLinger && isAlone && !isAwaited && !this.#stall.isPaused && this.#linger.delay(commit.count)) {
+    if (this.mayLinger && isAlone && !isAwaited && !this.#stall.isPaused && this.#linger.delay()) {
       commit.onUrgent = this.#linger.end
       return true
     }

@@ -47,12 +47,12 @@ async function writeLingering({ wal, sink }: Live, count = 1): Promise<void> {
 const countOf = (wal: Wal<string>) => scanLog(wal, 'count', { initial: () => 0, evolve: (count: number) => count + 1 })
 
 describe('a commit that nobody waits for', () => {
-  it('starts 10 ms after the previous one, with every record of that time', async () => {
+  it('starts 50 ms after the previous one, with every record of that time', async () => {
     const live = await liveStream()
     const { wal, clock } = live
     clock.advance(4)
     await writeLingering(live)
-    clock.advance(5)
+    clock.advance(45)
     live.sink.write('third')
     await turns(QUIET_TURNS)
     expect(wal.committedIndex).toBe(1)
@@ -64,28 +64,9 @@ describe('a commit that nobody waits for', () => {
 
   it('starts at once after a quiet period', async () => {
     const { wal, sink, clock } = await liveStream()
-    clock.advance(10)
+    clock.advance(50)
     sink.write('second')
     expect(await once(wal, 'commit')).toMatchObject([{ lastIndex: 2 }])
-  })
-
-  it('waits no longer than 50 ms during an import', async () => {
-    const { wal, sink, clock } = await liveStream()
-    await writeLingering({ wal, sink, clock })
-    clock.advance(10)
-    await until(() => wal.committedIndex === 2)
-    // A commit has room for some multiple of the entries of the previous one.
-    sink.cork()
-    for (let i = 0; i < sizes.bulkEntries; i++) sink.write('a')
-    sink.uncork()
-    await sink.settled()
-
-    await writeLingering({ wal, sink, clock }, sizes.bulkEntries)
-    clock.advance(49)
-    await turns(QUIET_TURNS)
-    expect(wal.committedIndex).toBeLessThan(wal.lastIndex)
-    clock.advance(1)
-    await until(() => wal.committedIndex === wal.lastIndex)
   })
 
   it('keeps the process alive until it has started', async () => {
@@ -113,7 +94,7 @@ describe('a commit that nobody waits for', () => {
     const running = countOf(live.wal).subscribe(count => counts.push(count))
     await until(() => counts.at(-1) === 1)
     await writeLingering(live)
-    live.clock.advance(10)
+    live.clock.advance(50)
     await until(() => counts.at(-1) === 2)
     await writeLingering(live)
     running.unsubscribe()
