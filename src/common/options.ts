@@ -116,6 +116,7 @@ const sharedRules = {
 
 export const walRules = {
   sync: syncRule,
+  blocking: rules.boolean,
   format: oneOf('binary', 'ndjson'),
   ...sharedRules,
   segmentMaxBytes: integerOf(1, SEGMENT_BYTES_LIMIT),
@@ -153,6 +154,7 @@ export function resolveOptions<In, Out>(
     /** Undefined selects the stored format, or binary for a new log. */
     format: input.format,
     sync: resolveSync(input.sync),
+    blocking: input.blocking ?? false,
     segmentMaxBytes: resolveSegmentBytes(input),
     compression: input.compression ?? 'none',
     rotation: resolveRotation(input),

@@ -41,6 +41,7 @@ import { takeLock } from '../segments/writing/lock.js'
 import { Reserve } from '../segments/writing/reserve.js'
 import type { SegmentStore } from '../segments/writing/segment-store.js'
 import { type Clock, systemClock } from '../util/clock.js'
+import { withOverrides } from '../util/overrides.js'
 import { orUndefined } from '../util/promises.js'
 import { describeHealth } from './describe-health.js'
 import type { FileLogConfig } from './file-log.js'
@@ -100,7 +101,8 @@ export async function openWith(
   const requested = absolutePath(directory, userOptions.fileSystem)
   const baseFs = (userOptions.fileSystem as FileSystem | undefined) ?? nodeFileSystem
   const path = await resolveDirectory(baseFs, requested, options)
-  const fs = await fileSystemFor(path, options, baseFs)
+  const ownFs = await fileSystemFor(path, options, baseFs)
+  const fs = options.blocking ? withBlockingWrites(ownFs) : ownFs
   const { lock, forceUnlock, lockTimeoutMs: timeoutMs, signal } = options
   const acquired = await takeLock({
     fs,
@@ -304,6 +306,10 @@ async function fileSystemFor(
   // Root's own log can have another group, as on a Kubernetes volume with `fsGroup`.
   const isAnotherUsers = fs === nodeFileSystem && user !== undefined && user.uid !== 0
   return withFileMode(isAnotherUsers ? privilegedFileSystem() : fs, fileMode, warn, user)
+}
+
+function withBlockingWrites(fs: FileSystem): FileSystem {
+  return withOverrides(fs, { open: (path, mode, options) => fs.open(path, mode, { ...options, blocking: true }) })
 }
 
 /** Fails the log when a custom lock reports that it was lost. */

@@ -96,6 +96,8 @@ export interface OpenOptions extends FileAccess {
   direct?: boolean
   /** Make each write durable before it returns (O_DSYNC). Set only if `supportsDsync` returned true. */
   dsync?: boolean
+  /** Run the file's writes and syncs on the calling thread. They still return promises, so this may be ignored. */
+  blocking?: boolean
 }
 
 export interface LockOptions extends FileAccess {

@@ -16,6 +16,14 @@ export interface WalOptions {
    */
   sync?: 'always' | { intervalMs: number } | 'never' | undefined
   /**
+   * Writes and syncs on the calling thread, as SQLite does. For a script or a worker that awaits each append.
+   *
+   * That saves the trips through the thread pool, but nothing else in the thread runs until the disk has answered. The
+   * calls, the files and the guarantees stay the same, and the appends of one event loop iteration still share an fsync.
+   * @defaultValue `false`
+   */
+  blocking?: boolean | undefined
+  /**
    * The layout of segments.
    *
    * `'ndjson'` stores one JSON line per entry, readable with `jq`. A value that differs from the format of an existing
