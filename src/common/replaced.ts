@@ -15,7 +15,7 @@ export const REPLACES: unique symbol = /* @__PURE__ */ Symbol.for('walrus-wal.re
 interface Replaced {
   readonly header: string
   /** Set when the correction is decoded. */
-  decode?: (stored: Buffer, index: number, entry: EntryMetadata) => unknown
+  decode?: ((stored: Buffer, index: number, entry: EntryMetadata) => unknown) | undefined
 }
 
 export function replacedOf(entry: object): Replaced | undefined {
@@ -31,18 +31,23 @@ export function storedReplaced(correction: EntryMetadata): Entry<Buffer> {
   const { key, version } = correction
   const [index, term, timestamp, base64, headers] = JSON.parse(replacedOf(correction)!.header)
   const data = Buffer.from(base64, 'base64')
-  return { index, term, timestamp, data, checksum: 0, key, version: version! - 1, ...(headers && { headers }) }
+  const entry: Entry<Buffer> = { index, term, timestamp, data, checksum: 0, key, version: version! - 1 }
+  if (headers) entry.headers = headers
+  return entry
 }
 
 /** Not enumerable, so `{ ...entry, data: redacted }` has no old record. Lazy, so no other reader has to decode it. */
 export function setReplaced<E extends EntryMetadata>(entry: E, replaced: Replaced | undefined): E {
   if (replaced === undefined) return entry
   entry.replacesIndex = Number.parseInt(replaced.header.slice(1), 10)
-  return Object.defineProperties(entry, { [REPLACED]: { value: { ...replaced } }, replaces: { get: readReplaced } })
+  // One call of Object.defineProperties() is slower.
+  Object.defineProperty(entry, REPLACED, { value: { header: replaced.header, decode: replaced.decode } })
+  return Object.defineProperty(entry, 'replaces', { get: readReplaced })
 }
 
 function readReplaced(this: EntryMetadata): Entry<unknown> {
   const { decode } = replacedOf(this)!
-  const entry = storedReplaced(this)
-  return decode === undefined ? entry : { ...entry, data: decode(entry.data, entry.index, entry) }
+  const entry: Entry<unknown> = storedReplaced(this)
+  if (decode !== undefined) entry.data = decode(entry.data as Buffer, entry.index, entry)
+  return entry
 }
