@@ -171,12 +171,12 @@ export class Holds implements HoldList {
    * Gives the readers that are `behind` a moment to catch up, unless one of them is known not to run. Handlers and other
    * processes take real time, whichever clock the log has.
    */
-  async waitForRunning(behind: () => Hold[]): Promise<void> {
+  async waitForRunning(behind: () => Hold[], patienceMs?: number): Promise<void> {
     const startedAt = systemClock.monotonic()
     for (let delayMs = 1; ; delayMs = Math.min(2 * delayMs, MAX_POLL_MS)) {
       const holds = behind()
       if (holds.length === 0 || !holds.every(hold => hold.isRemote || hold.isRunning)) return
-      if (systemClock.monotonic() - startedAt >= minimum(holds.map(patienceFor))) return
+      if (systemClock.monotonic() - startedAt >= (patienceMs ?? minimum(holds.map(patienceFor)))) return
       await pauseOrAbort(systemClock, delayMs)
       if (holds.some(hold => hold.isRemote)) await this.refresh()
     }

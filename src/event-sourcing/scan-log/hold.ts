@@ -1,12 +1,14 @@
-import { markView, NOT_WRITABLE } from '../../checkpoints/marks.js'
+import { markView, NOT_WRITABLE, viewMarkEnd } from '../../checkpoints/marks.js'
 import { viewHoldName, viewMarkName } from '../../common/hold-kind.js'
 import { internalsOf, type ViewHold } from '../../common/internals.js'
 import { parsePosition } from '../../common/position.js'
 import type { WalBase } from '../../common/types/log.js'
+import { isNoSpace } from '../../file-system/errno.js'
 import { withAccessOf } from '../../file-system/file-mode.js'
 import { withIoErrors } from '../../file-system/io-error.js'
 import { makeDirectory } from '../../file-system/sync-parent.js'
 import { CONSUMERS_NAME, MANIFEST_NAME } from '../../segments/model/name.js'
+import { systemClock } from '../../util/clock.js'
 import type { View } from './options.js'
 
 /** Returns what keeps the entries after a view's snapshot. */
@@ -29,6 +31,7 @@ class FollowerHold<T, State> implements ViewHold {
   /** Set by the first start. */
   #markName = ''
   #hasWarned = false
+  #markEnd = Infinity
 
   constructor(wal: WalBase<T>, view: View<T, State>) {
     this.name = view.name
@@ -59,6 +62,10 @@ class FollowerHold<T, State> implements ViewHold {
     await log.follower!.reachWriter()
   }
 
+  get needsRenewal(): boolean {
+    return this.#markEnd < viewMarkEnd(systemClock.now())
+  }
+
   async move(position: string): Promise<void> {
     await (this.#view.hasMark ? this.#mark(position, true) : this.#view.moveHold?.(position))
   }
@@ -66,10 +73,11 @@ class FollowerHold<T, State> implements ViewHold {
   #mark(position: string, replace: boolean): Promise<void> {
     const { log, fileSystem, logger } = internalsOf(this.#wal)!
     const directory = `${log.name}/${CONSUMERS_NAME}`
-    const mark = { name: this.#markName, position: parsePosition(position)!, replace }
+    this.#markEnd = viewMarkEnd(systemClock.now())
+    const mark = { name: this.#markName, position: parsePosition(position)!, until: this.#markEnd, replace }
     return withIoErrors('storing the hold of a view in', directory, async () => {
       await markView(await withAccessOf(fileSystem!, `${log.name}/${MANIFEST_NAME}`), directory, mark).catch(cause => {
-        if (!NOT_WRITABLE.has(cause.code)) throw cause
+        if (!NOT_WRITABLE.has(cause.code) && !isNoSpace(cause)) throw cause
         const error = `This process may not write to ${directory}, so a deletion can end the view '${this.name}' for good. Make that directory writable, or pass hold: false`
         if (!this.#hasWarned) logger?.warn({ log: log.name, view: this.name, error }, 'view holds no entries')
         this.#hasWarned = true

@@ -109,6 +109,7 @@ class Compaction {
   #rewrittenSegments = 0
   #doneBytes = 0
   #progressError: unknown
+  #hasWaited = false
   /** Set while the key table of the segment that this pass has sealed is not saved. */
   #resumeSaving: (() => void) | undefined
 
@@ -156,6 +157,12 @@ class Compaction {
       return { plan: { firstIndex, durableIndex, upTo, compactedIndex }, holds }
     })
     const heldBy = this.#options.upTo === undefined ? await this.#findHolds(holds, plan) : []
+    if (heldBy.length > 0 && !this.#hasWaited && holds.some(hold => hold.isRemote)) {
+      this.#hasWaited = true
+      const behind = () => retention.holds.needing('compact', plan.durableIndex).filter(hold => hold.isRemote)
+      await abortable(retention.holds.waitForRunning(behind, FOLLOWER_SAVE_MS), this.#signal)
+      return undefined
+    }
     await this.#host.states.erase(this.#signal)
     if (!(await this.#erase(plan).finally(() => this.#resumeSaving?.()))) return undefined
     await this.#inWriteQueue(() => writer.recordCompaction(plan.upTo))
@@ -349,6 +356,9 @@ class Compaction {
     }
   }
 }
+
+/** A follower's view cannot be hurried, and saves every 10 s. */
+const FOLLOWER_SAVE_MS = 12_000
 
 /** The last index that a hold no longer needs. Erasure does not wait for what it keeps as a precaution. */
 function lastReleased(hold: Hold): number {
