@@ -513,7 +513,7 @@ export class FileLog<In, Out> extends WriterLog<In> implements LogBackend<Out, I
     const limitsSegmentCount = Number.isFinite(this.#config.options.retention?.limits.maxSegments)
     if (!hasKeys || active.bytes <= SEAL_ON_CLOSE_BYTES || limitsSegmentCount) return
     // If no segment can be created, the old one stays active. close() reports any error that fails the log.
-    void bestEffort(this.writer.rotate(true))
+    void bestEffort(this.writer.rotate('seal'))
   }
 
   /** Runs every step even if one fails. Errors are only logged if the disk is full or the log has already failed. */

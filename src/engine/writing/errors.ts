@@ -23,6 +23,11 @@ export function writerViolation(name: string, problem: string, details: WalError
   return invariantViolation(`Inconsistent writer state in ${name}: ${problem}.`, details)
 }
 
+export function barrierRejected({ message, cause, heldBy }: WalError): WalError {
+  const advice = `truncateAfter() or reset() removed nothing. Call it again once there is space. ${message}`
+  return new WalError('WAL_NO_SPACE', advice, { cause, ...(heldBy && { heldBy }) })
+}
+
 export function isInvariantViolation(error: unknown): error is WalError {
   return error instanceof WalError && error.code === 'WAL_INTERNAL'
 }

@@ -21,7 +21,7 @@ interface HeadWriter {
   readonly conditions: AppendConditions
   assertOpen(): void
   statusError(): WalError
-  runInOrder(run: () => Promise<void>, mayOvertake: () => boolean): Promise<void>
+  queueTask(kind: 'head-truncation', run: () => Promise<void>, options: { mayPass: () => boolean }): Promise<void>
   freeSpace(run: () => Promise<void>): Promise<void>
   syncStorage(): Promise<void>
   resolveCommittedSyncs(): void
@@ -95,15 +95,15 @@ export class HeadTruncator {
   }
 
   #truncateInOrder(index: number, findHold?: FindHold): Promise<void> {
-    const mayOvertake = () => index <= this.#watermarks.committedIndex + 1
+    const mayPass = () => index <= this.#watermarks.committedIndex + 1
     if (findHold === undefined)
       return this.#watermarks.whileTruncatingHead(index, () =>
-        this.#writer.runInOrder(() => this.truncateHead(index), mayOvertake),
+        this.#writer.queueTask('head-truncation', () => this.truncateHead(index), { mayPass }),
       )
 
     const truncation = { index, findHold }
     this.#unheldTruncations.add(truncation)
-    const done = this.#writer.runInOrder(() => this.#truncateUnheld(index, findHold), mayOvertake)
+    const done = this.#writer.queueTask('head-truncation', () => this.#truncateUnheld(index, findHold), { mayPass })
     return done.finally(() => this.#unheldTruncations.delete(truncation))
   }
 

@@ -5,9 +5,8 @@ import type { AcceptedEntries } from '../../common/backend/writer.js'
 import { logClosed, WalError } from '../../common/errors.js'
 import type { KeyIndex, ProducerChange } from '../../common/keys.js'
 import type { ResolvedOptions } from '../../common/options.js'
-import type { LogStatus } from '../../common/status.js'
+import { isWorking, type LogStatus } from '../../common/status.js'
 import type { IndexRange } from '../../common/types/reports.js'
-import { abortable } from '../../util/abort.js'
 import type { Clock } from '../../util/clock.js'
 import { bestEffort } from '../../util/promises.js'
 import { nextTurn, setImmediate } from '../../util/timers.js'
@@ -19,15 +18,16 @@ import { AppendConditions, type Assignment } from './append-conditions.js'
 import { Backlog } from './backlog.js'
 import type { CommitBuilder, CommitBuilderConfig } from './commit-builder.js'
 import { DiskFullStall } from './disk-full-stall.js'
-import { isRecoverable, toFailure, writerViolation } from './errors.js'
+import { barrierRejected, isRecoverable, toFailure, writerViolation } from './errors.js'
 import { HeadTruncator } from './head-truncator.js'
 import { Linger } from './linger.js'
 import { ProducerLimit } from './producer-limit.js'
 import type { QueuedCommit } from './queued-commit.js'
 import { CommitStatistics } from './statistics.js'
 import { type TailTruncation, TailTruncator } from './tail-truncator.js'
+import { type Obstacle, TASK_RULES, type TaskKind } from './task-kind.js'
 import { Watermarks } from './watermarks.js'
-import { isTask, isWait, type Task, WorkQueue } from './work-queue.js'
+import { isTask, type Task, WorkQueue } from './work-queue.js'
 
 export interface LogWriterConfig<In> {
   /** Identifies the log in errors and log lines. */
@@ -43,8 +43,7 @@ export interface LogWriterConfig<In> {
   onChange: () => void
 }
 
-const always = (): boolean => true
-const doNothing = (): Promise<void> => Promise.resolve()
+type TaskOptions = Pick<Task, 'mayPass'> & { signal?: AbortSignal | undefined }
 
 /**
  * The write-side state machine of every backend. It runs the work queue, and implements backpressure, waiting, pausing,
@@ -55,9 +54,12 @@ const doNothing = (): Promise<void> => Promise.resolve()
  * outcome is the same whether or not the caller awaits each append. Entries that arrive during a write accumulate in the
  * next commit (group commit).
  *
- *     open <-> paused       A write found no space. It stays at the head of the queue until a retry succeeds.
- *       |-> failed          The outcome of a write is unknown. Nothing more is written.
- *       `-> closing -> closed
+ * TASK_RULES says which tasks may pass a commit that cannot be written.
+ *
+ *     open <-> suspended    The head of the queue waits for a gate or for retention. Callers still see 'open'.
+ *     open <-> paused       A write found no space. A timer, resume() or an urgent task retries it until it succeeds.
+ *     any ---> failed       The outcome of a write is unknown. Nothing more is written.
+ *     any ---> closing ---> closed    A paused log makes a last try. What does not fit is discarded.
  */
 export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> {
   readonly name: string
@@ -78,11 +80,8 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
   readonly #commitWaiters = new IndexWaiters()
   readonly #stall: DiskFullStall
   readonly #linger: Linger
-  readonly #syncStorage = (): Promise<void> => this.syncStorage()
-  readonly #assertRoom = async (): Promise<void> => this.assertRoom()
-  /** The tasks of writeAfter(). */
-  readonly #gates = new WeakSet<Task['run']>()
-  #status: Exclude<LogStatus, 'paused'> = 'open'
+  /** A failure and a pause are kept apart from this. See `status`. */
+  #phase: 'open' | 'closing' | 'closed' = 'open'
   #failure: WalError | undefined
   #isRunning = false
   #isScheduled = false
@@ -92,7 +91,10 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
   #closing: Promise<void> | undefined
   /** Set from the close() of a paused log until the next item starts. A retry in flight may predate the return of space. */
   #owesLastTry = false
-  /** The last try of close() trusts no holds: the consumer that paused the log may have just closed, and ended its hold. */
+  /**
+   * If set, close() runs no retention and no truncation with `keepHeld`. For example, a consumer with its own directory
+   * may have paused the log and then closed. That ended its hold, so retention would delete what it has not processed.
+   */
   wasPausedAtClose = false
   /** Why close() has discarded accepted operations. The queue is then empty, but no wait for them may succeed. */
   #discardError: WalError | undefined
@@ -121,7 +123,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     this.#linger = new Linger(clock, () => this.#schedule())
     this.admission = new Admission(this, encoding)
     this.headTruncator = new HeadTruncator(this, clock, publisher)
-    this.tailTruncator = new TailTruncator(this, this.queue, publisher)
+    this.tailTruncator = new TailTruncator(this, publisher)
   }
 
   // ---- Backend I/O
@@ -189,8 +191,13 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
   // ---- Status
 
   get status(): LogStatus {
-    if (this.#status === 'failed' && this.#closing !== undefined) return 'closing'
-    return this.#status === 'open' && this.#stall.isPaused ? 'paused' : this.#status
+    if (this.#phase !== 'open') return this.#phase
+    if (this.#failure !== undefined) return 'failed'
+    return this.#stall.isPaused ? 'paused' : 'open'
+  }
+
+  get #hasEnded(): boolean {
+    return this.#failure !== undefined || this.#phase === 'closed'
   }
 
   get failure(): WalError | undefined {
@@ -220,21 +227,20 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
 
   /** Throws unless the log is open and not paused. */
   assertOpen(): void {
-    if (this.#status !== 'open' || this.#stall.isPaused) throw this.statusError()
+    if (this.status !== 'open') throw this.statusError()
   }
 
   /** Like assertOpen(), but also throws during a tail truncation. It counts as a refused append if the log is paused. */
   assertAccepting(): void {
-    if (this.backlog.isBlocked && this.#status === 'open') throw truncationInProgress(this.name)
+    if (this.backlog.isBlocked && isWorking(this)) throw truncationInProgress(this.name)
     if (this.#stall.isPaused) this.#stall.recordRefusal()
     this.assertOpen()
   }
 
   /** Explains why the log does not accept writes. */
   statusError(): WalError {
-    if (this.#status === 'failed') return this.#failure!
-    if (this.#status === 'open' && this.#stall.error !== undefined) return this.#stall.error
-    return logClosed(this.name)
+    if (this.#failure !== undefined && this.#phase !== 'closed') return this.#failure
+    return this.status === 'paused' ? this.#stall.error! : logClosed(this.name)
   }
 
   // ---- Waiting
@@ -246,7 +252,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     const commit = this.queue.findCommit(index)
     if (commit !== undefined) return commit.waitShared(signal, isPatient)
     this.#linger.end()
-    const isReachable = Number.isSafeInteger(index) && (this.#status === 'open' || index <= lastIndex)
+    const isReachable = Number.isSafeInteger(index) && (isWorking(this) || index <= lastIndex)
     return isReachable ? this.#commitWaiters.wait(index, signal) : Promise.reject(this.#unreachable(index))
   }
 
@@ -274,18 +280,15 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
 
   /** Like sync(), but does not wait for commits that lack space. */
   syncCommitted(): Promise<void> {
-    return this.#isQueueBlocked ? this.runUnblocked(this.#syncStorage) : this.#wait(this.#syncStorage, always)
+    return this.queueTask('sync-committed', () => this.syncStorage())
   }
 
-  /** Completes the queued calls of syncCommitted(). Only for a running task that has just synced. */
   resolveCommittedSyncs(): void {
-    this.queue.resolveTasks(
-      ({ run, mayOvertake }, isUrgent) => run === this.#syncStorage && (isUrgent || !!mayOvertake),
-    )
+    this.queue.resolveCommittedSyncs()
   }
 
   #unreachable(index: number): WalError {
-    if (this.#status !== 'open') return this.#failure ?? logClosed(this.name)
+    if (!isWorking(this)) return this.#failure ?? logClosed(this.name)
     const { lastIndex } = this.watermarks
     const message = `Cannot wait for entry ${index}: the last appended index is ${lastIndex}.`
     return new WalError('WAL_INDEX_OUT_OF_RANGE', message, { index, lastIndex })
@@ -301,51 +304,25 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
   }
 
   drained(signal?: AbortSignal): Promise<void> {
-    if (this.#status !== 'open') return Promise.reject(this.statusError())
+    if (!isWorking(this)) return Promise.reject(this.statusError())
     if (this.backlog.needsDrain) this.hurry()
     return this.#stall.isPaused || this.backlog.needsDrain ? this.backlog.wait(signal) : Promise.resolve()
   }
 
   /** Resolves when all earlier operations have completed. */
   flush(): Promise<void> {
-    return this.#waitForAccepted(doNothing)
+    return this.#waitForAccepted('flush', () => Promise.resolve())
   }
 
   /** Resolves when all earlier operations are durable. */
   sync(signal?: AbortSignal): Promise<void> {
-    return this.#waitForAccepted(this.#syncStorage, signal)
+    return this.#waitForAccepted('sync', () => this.syncStorage(), signal)
   }
 
   /** A loss is reported even after close(), so WAL_CLOSED from this wait means that nothing was discarded. */
-  #waitForAccepted(run: Task['run'], signal?: AbortSignal): Promise<void> {
+  #waitForAccepted(kind: 'flush' | 'sync', run: Task['run'], signal?: AbortSignal): Promise<void> {
     const error = this.#failure ?? this.#discardError
-    if (error !== undefined) return Promise.reject(error)
-    return this.#isPausedWithoutWork ? abortable(this.runUnblocked(run), signal) : this.#wait(run, undefined, signal)
-  }
-
-  /** Whether the log is full, but has written everything that it accepted. See pause(). */
-  get #isPausedWithoutWork(): boolean {
-    const isNoWork = (item: Commit | Task) => isTask(item) && (item.run === this.#assertRoom || this.isGate(item))
-    return this.status === 'paused' && this.queue.items.every(isNoWork)
-  }
-
-  /**
-   * Runs `run` after all earlier operations. Unlike runInOrder(), it leaves the commit open, or each caller would get a
-   * write and an fsync of its own. Like an append, the caller therefore shares the outcome of that whole commit.
-   *
-   * Callers share a wait that has not started, so aborted calls do not pile up in a paused log. Only the last item of
-   * the queue qualifies, because an earlier one would not follow all earlier operations.
-   */
-  #wait(run: Task['run'], mayOvertake: Task['mayOvertake'], signal?: AbortSignal): Promise<void> {
-    if (this.#status === 'closed' || this.#status === 'failed') return Promise.reject(this.statusError())
-    const last = this.queue.items.at(-1)
-    const mayHaveStarted = this.isBusy && last === this.queue.head
-    if (isWait(last) && !mayHaveStarted && last.run === run && last.mayOvertake === mayOvertake)
-      return last.done.wait(signal)
-
-    const done = new SharedWait()
-    this.enqueue({ run, done, mayOvertake })
-    return done.wait(signal)
+    return error === undefined ? this.queueTask(kind, run, { signal }) : Promise.reject(error)
   }
 
   /** Call this after the watermarks or the status have changed. */
@@ -356,38 +333,50 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
 
   // ---- The queue
 
-  /** Runs a task after all earlier operations and before all later ones. See Task for `mayOvertake`. */
-  runInOrder(run: () => Promise<void>, mayOvertake?: () => boolean): Promise<void> {
-    if (this.#status === 'closed' || this.#status === 'failed') return Promise.reject(this.statusError())
-    const done = deferred<void>()
-    this.builder.closeCommit()
-    this.enqueue({ run, done, mayOvertake })
-    return done.promise
+  /**
+   * Runs a task after all earlier operations, unless the rules of its kind let it overtake them.
+   *
+   * A wait leaves the commit open, or each caller would get a write and an fsync of its own. Like an append, the caller
+   * therefore shares the outcome of that whole commit. Any other task also runs before all later operations.
+   */
+  queueTask(kind: TaskKind, run: Task['run'], { signal, mayPass }: TaskOptions = {}): Promise<void> {
+    if (this.#hasEnded) return Promise.reject(this.statusError())
+    const task = { kind, run, done: new SharedWait(), mayPass }
+    const { role, isUrgent } = TASK_RULES[kind]
+    if (isUrgent ? this.#isQueueBlocked : role === 'wait' && this.#isPausedWithoutWork) {
+      this.queue.pushUrgent(task)
+      this.#schedule()
+    } else if (role === 'wait') {
+      const shared = this.#sharedWait(kind)
+      if (shared !== undefined) return shared.wait(signal)
+      this.enqueue(task)
+    } else {
+      this.builder.closeCommit()
+      this.enqueue(task)
+    }
+    return task.done.wait(signal)
   }
 
   /**
-   * See `LogControl`. The queue is suspended, and not blocked, because `ready` may need a sync. Of the queued
-   * tasks, only syncs overtake the waiting appends. If truncateBefore() did, power loss could leave the log without the
-   * snapshot that precedes it.
+   * Callers share a wait that has not started, so aborted calls do not pile up in a paused log. Only the last item of
+   * the queue qualifies, because an earlier one would not follow all earlier operations.
    */
+  #sharedWait(kind: TaskKind): SharedWait | undefined {
+    const last = this.queue.items.at(-1)
+    const mayHaveStarted = this.isBusy && last === this.queue.head
+    return last !== undefined && isTask(last) && last.kind === kind && !mayHaveStarted ? last.done : undefined
+  }
+
+  /** Whether the log is full, but has written everything that it accepted. See pause(). */
+  get #isPausedWithoutWork(): boolean {
+    const isNoWork = (item: Commit | Task) => isTask(item) && TASK_RULES[item.kind].role === 'delay'
+    return this.status === 'paused' && this.queue.items.every(isNoWork)
+  }
+
+  /** See `LogControl`. The queue is suspended, and not blocked, because `ready` may need a sync. */
   writeAfter(ready: Promise<void>): void {
-    const gate = async () => this.suspendUntil(() => ready, isWait)
-    this.#gates.add(gate)
-    void bestEffort(this.runInOrder(gate)) // The later appends report why the log has ended.
-  }
-
-  /** Whether the task only delays later appends, and writes nothing. */
-  protected isGate(task: Task): boolean {
-    return this.#gates.has(task.run)
-  }
-
-  /** Like runInOrder(), but overtakes commits that are waiting for space or behind writeAfter(). */
-  protected runUnblocked(run: () => Promise<void>): Promise<void> {
-    if (!this.#isQueueBlocked) return this.runInOrder(run, always)
-    const done = deferred<void>()
-    this.queue.pushUrgent({ run, done, mayOvertake: undefined })
-    this.#schedule()
-    return done.promise
+    // The later appends report why the log has ended.
+    void bestEffort(this.queueTask('gate', async () => this.suspendUntil(() => ready, 'gate')))
   }
 
   /** Unlike `status`, this still shows the pause during the last try of close(). */
@@ -403,7 +392,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
   /** Runs a task that may free space. If the log is paused, also waits for the retry that follows. */
   async freeSpace(run: () => Promise<void>): Promise<void> {
     const { isPaused } = this.#stall
-    await this.runUnblocked(run)
+    await this.queueTask('maintenance', run)
     if (isPaused) await bestEffort(this.resume())
   }
 
@@ -430,9 +419,9 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
    * Leaves the head in the queue and retries it after `ready`, which must not reject. Unlike a pause, this is invisible
    * to callers. Tasks that may overtake run in the meantime.
    */
-  protected suspendUntil(ready: () => Promise<void>, qualifies?: (task: Task) => boolean): void {
+  protected suspendUntil(ready: () => Promise<void>, obstacle: Obstacle): void {
     this.#suspensions++
-    this.queue.promoteTasks(qualifies)
+    this.queue.promoteTasks(obstacle)
     void ready().then(() => {
       this.#suspensions--
       this.#schedule()
@@ -543,8 +532,8 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     if (this.#failure !== undefined) return 'paused'
     const error = this.noSpaceError(cause)
 
-    const { isBarrierNext } = this.tailTruncator
-    this.tailTruncator.rejectBarrier(error)
+    const { isBarrierNext } = this.queue
+    this.queue.takeBarrier()?.done.reject(barrierRejected(error))
     if (isBarrierNext) {
       // Only the barrier lacked space, so no entry is waiting.
       this.#endPause()
@@ -552,13 +541,13 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     }
 
     // A closing log emits no 'pause', because it would reject the calls with which a listener frees space.
-    if (this.#status === 'open') this.#stall.pause(error, this.isBackpressure(cause))
+    if (isWorking(this)) this.#stall.pause(error, this.isBackpressure(cause))
     if (this.#owesLastTry) this.#startLastTry()
-    else if (this.#status === 'closing') this.#closeWithoutSpace(error)
-    this.queue.promoteTasks()
-    if (this.#status === 'open') {
+    else if (this.#phase === 'closing') this.#closeWithoutSpace(error)
+    this.queue.promoteTasks('space')
+    if (isWorking(this)) {
       // The queue may have been empty, or held only tasks that have just become urgent.
-      if (this.queue.head === undefined) void bestEffort(this.runInOrder(this.#assertRoom))
+      if (this.queue.head === undefined) void bestEffort(this.queueTask('room', async () => this.assertRoom()))
       this.headTruncator.truncateCommittedPart()
     }
     this.#config.onChange()
@@ -567,22 +556,21 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
 
   /** Retries the head of the queue, with the same entries and indexes. Rejects with WAL_NO_SPACE if it fails again. */
   resume(): Promise<void> {
-    return this.#status === 'open' ? this.#stall.retry() : Promise.resolve()
+    return isWorking(this) ? this.#stall.retry() : Promise.resolve()
   }
 
   #endPause(): void {
     if (!this.#stall.isPaused) return
     this.#stall.clear()
-    if (this.#status === 'open') this.#stall.reportResume()
+    if (isWorking(this)) this.#stall.reportResume()
     this.#config.onChange()
     this.backlog.notifyIfDrained()
   }
 
   /** Stops the log permanently and rejects everything pending. Returns the first failure. */
   fail(failure: WalError): WalError {
-    if (this.#status === 'failed' || this.#status === 'closed') return this.#failure ?? this.statusError()
+    if (this.#hasEnded) return this.#failure ?? this.statusError()
     this.#failure = failure
-    this.#status = 'failed'
     this.watermarks.failed()
     this.queue.rejectUrgent(failure)
     this.#discardQueue(failure)
@@ -638,7 +626,7 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
 
   async #close(): Promise<void> {
     const { status } = this
-    if (this.#status === 'open') this.#status = 'closing'
+    this.#phase = 'closing'
     this.#stall.stopRetrying()
     this.#commitWaiters.rejectAbove(this.watermarks.lastIndex, this.statusError())
     this.backlog.rejectWaiters(this.#stall.error ?? this.statusError())
@@ -650,13 +638,13 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
     }
     let syncError: WalError | undefined
     try {
-      if (status !== 'failed') await this.#wait(this.#syncStorage, undefined)
+      if (status !== 'failed') await this.queueTask('sync', () => this.syncStorage())
     } catch (error) {
       // If the log was already paused, the lack of space has been reported.
       if (status !== 'paused' || (error as WalError).code !== 'WAL_NO_SPACE') syncError = error as WalError
     }
     const closeError = await this.closeStorage()
-    this.#status = 'closed'
+    this.#phase = 'closed'
     this.notify()
     const error = syncError ?? this.#submitError ?? closeError
     if (error !== undefined) throw error

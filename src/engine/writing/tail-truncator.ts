@@ -1,5 +1,4 @@
 import type { TruncationListener } from '../../common/backend/log.js'
-import { WalError } from '../../common/errors.js'
 import type { LogStatus } from '../../common/status.js'
 import { assertCanTruncate } from '../errors.js'
 import type { EventPublisher } from '../event-publisher.js'
@@ -9,7 +8,6 @@ import type { Backlog } from './backlog.js'
 import type { CommitBuilder } from './commit-builder.js'
 import type { QueuedCommit } from './queued-commit.js'
 import type { Watermarks } from './watermarks.js'
-import type { Task, WorkQueue } from './work-queue.js'
 
 /** A call of truncateAfter() or reset(), after which `index` is the last index. A reset also removes all earlier entries. */
 export interface TailTruncation {
@@ -25,7 +23,7 @@ interface TailWriter {
   readonly backlog: Backlog
   readonly builder: Pick<CommitBuilder<QueuedCommit>, 'restart'>
   assertAccepting(): void
-  runInOrder(run: () => Promise<void>): Promise<void>
+  queueTask(kind: 'barrier', run: () => Promise<void>): Promise<void>
   truncateStorageTail(truncation: TailTruncation, takeEffect: (term: number) => void): Promise<void>
   notify(): void
 }
@@ -36,15 +34,11 @@ interface TailWriter {
  */
 export class TailTruncator {
   readonly #writer: TailWriter
-  readonly #queue: WorkQueue<QueuedCommit>
   readonly #publisher: EventPublisher
   readonly #listeners = new TruncationListeners()
-  /** The tail truncation that is queued or running. */
-  #barrier: Task | undefined
 
-  constructor(writer: TailWriter, queue: WorkQueue<QueuedCommit>, publisher: EventPublisher) {
+  constructor(writer: TailWriter, publisher: EventPublisher) {
     this.#writer = writer
-    this.#queue = queue
     this.#publisher = publisher
   }
 
@@ -80,28 +74,11 @@ export class TailTruncator {
   async #runAsBarrier(run: () => Promise<void>): Promise<void> {
     this.#writer.backlog.block()
     try {
-      const done = this.#writer.runInOrder(run)
-      this.#barrier = this.#queue.items.at(-1) as Task
-      await done
+      await this.#writer.queueTask('barrier', run)
     } finally {
-      this.#barrier = undefined
       this.#writer.backlog.isBlocked = false
       if (this.#writer.status === 'open') this.#writer.backlog.notifyIfDrained()
     }
-  }
-
-  get isBarrierNext(): boolean {
-    return this.#barrier !== undefined && this.#barrier === this.#queue.head
-  }
-
-  /** Rejects the truncation that is queued or running, if any, because the log has no space. */
-  rejectBarrier(noSpace: WalError): void {
-    if (this.#barrier === undefined) return
-
-    const { cause, heldBy } = noSpace
-    const message = `truncateAfter() or reset() removed nothing. Call it again once there is space. ${noSpace.message}`
-    this.#queue.rejectTask(this.#barrier, new WalError('WAL_NO_SPACE', message, { cause, ...(heldBy && { heldBy }) }))
-    this.#barrier = undefined
   }
 
   /**

@@ -1,25 +1,22 @@
-import { type Deferred, SharedWait } from '../../util/waiters.js'
+import type { SharedWait } from '../../util/waiters.js'
 import type { QueuedCommit } from './queued-commit.js'
+import { type Obstacle, TASK_RULES, type TaskKind } from './task-kind.js'
 
 /** An operation that runs between commits, such as a sync, a rotation or a truncation. */
 export interface Task {
+  kind: TaskKind
   run: () => Promise<void>
-  done: Omit<Deferred<void>, 'promise'>
-  /** The log calls this when it pauses. If it is true, the task runs ahead of the commits that are waiting for space. */
-  mayOvertake: (() => boolean) | undefined
+  done: SharedWait
+  /** While this returns false, the task overtakes nothing. */
+  mayPass?: (() => boolean) | undefined
 }
 
 export function isTask(item: QueuedCommit | Task): item is Task {
   return 'run' in item
 }
 
-/** A task that only has to follow the earlier operations, such as a sync. Later entries may be stored before it runs. */
-interface Wait extends Task {
-  done: SharedWait
-}
-
-export function isWait(item: QueuedCommit | Task | undefined): item is Wait {
-  return item !== undefined && isTask(item) && item.done instanceof SharedWait
+export function isWait(item: QueuedCommit | Task): boolean {
+  return isTask(item) && TASK_RULES[item.kind].role === 'wait'
 }
 
 /** A FIFO queue of commits and tasks. Urgent tasks run first, and also run while the log is paused. */
@@ -34,6 +31,10 @@ export class WorkQueue<Commit extends QueuedCommit> {
 
   get head(): Commit | Task | undefined {
     return this.#items[0]
+  }
+
+  get isBarrierNext(): boolean {
+    return this.head !== undefined && isTask(this.head) && this.head.kind === 'barrier'
   }
 
   get hasUrgent(): boolean {
@@ -56,25 +57,18 @@ export class WorkQueue<Commit extends QueuedCommit> {
   done(item: Commit | Task): void {
     if (this.#urgent[0] === item) this.#urgent.shift()
     else if (this.#items[0] === item) this.#items.shift()
-    else this.#remove(item)
+    else if (this.#items.includes(item)) this.#items.splice(this.#items.indexOf(item), 1)
   }
 
-  #remove(item: Commit | Task): void {
-    const at = this.#items.indexOf(item)
-    if (at >= 0) this.#items.splice(at, 1)
+  /** Turns every task that passes the obstacle into an urgent one. */
+  promoteTasks(obstacle: Obstacle): void {
+    const passes = ({ kind, mayPass }: Task) => TASK_RULES[kind].passes.includes(obstacle) && (mayPass?.() ?? true)
+    for (const task of takeTasks(this.#items, passes)) this.#urgent.push(task)
   }
 
-  /** Turns every task that may overtake, and that qualifies, into an urgent one. */
-  promoteTasks(qualifies: (task: Task) => boolean = () => true): void {
-    for (const task of this.#items.filter(isTask).filter(task => qualifies(task) && task.mayOvertake?.())) {
-      this.#items.splice(this.#items.indexOf(task), 1)
-      this.#urgent.push(task)
-    }
-  }
-
-  /** Turns the tasks at the head into urgent ones, up to the first that does not qualify. None of them may be running. */
-  promoteLeading(qualifies: (task: Task) => boolean): void {
-    while (this.head !== undefined && isTask(this.head) && qualifies(this.head))
+  /** Turns the tasks at the head that run before a pause into urgent ones. None of them may be running. */
+  promoteLeading(): void {
+    while (this.head !== undefined && isTask(this.head) && TASK_RULES[this.head.kind].runsBeforePause)
       this.#urgent.push(this.#items.shift() as Task)
   }
 
@@ -85,20 +79,16 @@ export class WorkQueue<Commit extends QueuedCommit> {
     )
   }
 
-  /** Completes the tasks that qualify without running them. The running task must not qualify. */
-  resolveTasks(qualifies: (task: Task, isUrgent: boolean) => boolean): void {
-    for (const list of [this.#urgent, this.#items]) {
-      for (const task of list.filter(isTask).filter(task => qualifies(task, list === this.#urgent))) {
-        list.splice(list.indexOf(task), 1)
-        task.done.resolve()
-      }
-    }
+  /** Completes the syncs that need none of the queued commits. Only for a running task that has just synced. */
+  resolveCommittedSyncs(): void {
+    const urgent = takeTasks(this.#urgent, ({ kind }) => kind === 'sync-committed' || kind === 'sync')
+    const queued = takeTasks(this.#items, ({ kind }) => kind === 'sync-committed')
+    for (const task of [...urgent, ...queued]) task.done.resolve()
   }
 
-  /** Removes a task that is not urgent, wherever it is in the queue. */
-  rejectTask(task: Task, reason: unknown): void {
-    this.#remove(task)
-    task.done.reject(reason)
+  /** Removes the barrier that is queued or running, if there is one. */
+  takeBarrier(): Task | undefined {
+    return takeTasks(this.#items, ({ kind }) => kind === 'barrier')[0]
   }
 
   rejectItems(reason: unknown): void {
@@ -114,4 +104,11 @@ export class WorkQueue<Commit extends QueuedCommit> {
   rejectUrgent(reason: unknown): void {
     for (const task of this.#urgent.splice(0)) task.done.reject(reason)
   }
+}
+
+/** Removes the tasks that qualify from the list, and returns them. */
+function takeTasks(list: (QueuedCommit | Task)[], qualifies: (task: Task) => boolean): Task[] {
+  const tasks = list.filter(isTask).filter(qualifies)
+  for (const task of tasks) list.splice(list.indexOf(task), 1)
+  return tasks
 }

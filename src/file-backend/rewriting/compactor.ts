@@ -189,7 +189,7 @@ class Compaction {
     if (hasDeleted(active) || (active.firstIndex < keptFrom && !active.isEmpty)) {
       // Sealing would encode and write a key table that the rewrite replaces at once.
       this.#resumeSaving = keyIndex.deferSaving(active)
-      await abortable(writer.rotate(true), this.#signal)
+      await abortable(writer.rotate('seal'), this.#signal)
     }
     // Otherwise a follower could see the stubs of a deletion before the deletion itself.
     await store.flushWatermarkOrFail()

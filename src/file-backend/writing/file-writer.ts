@@ -72,8 +72,6 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   readonly #config: FileWriterConfig<In>
   readonly #syncer: Syncer
   readonly #inlineIo: InlineIo | undefined
-  /** The tasks that rotate() has queued. */
-  readonly #rotations = new WeakSet<Task['run']>()
   /** A failed write may have left bytes after the last commit. They are removed before the next write. */
   #hasPartialWrite = false
   /** Retention has just failed to free space for the head of the queue. */
@@ -372,11 +370,10 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
 
   async #pauseAfterLastWrite(): Promise<void> {
     if (this.#hasRoom(0)) return
-    // Their entries are stored, so these waits must not be held up by the pause, or be rejected for lack of space.
-    // A rotation that stayed in the queue would hold up every wait behind it.
-    this.queue.promoteLeading(task => this.#rotations.has(task.run) || this.isGate(task) || isWait(task))
+    // The entries before the leading waits are stored, so those must not be held up by the pause, or be rejected for lack of space.
+    this.queue.promoteLeading()
     // A tail truncation that is next in the queue needs no room, and may free some.
-    if (this.tailTruncator.isBarrierNext) return
+    if (this.queue.isBarrierNext) return
     this.pause(this.#maxBytesReached(0))
     // Checkpoints cannot pass the durable index.
     await this.syncStorage()
@@ -389,7 +386,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     if (retention === undefined || this.#isRetentionExhausted || this.isPaused) return this.pause(cause)
     this.suspendUntil(async () => {
       this.#isRetentionExhausted = !(await retention.makeRoom(toShortage(cause)))
-    })
+    }, 'space')
     return 'paused'
   }
 
@@ -424,23 +421,20 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
 
   // ---- Rotation
 
-  /** Seals the active segment after all accepted entries. Resolves with it, or with undefined if it was empty. */
-  async rotate(isContinuation?: true): Promise<Segment | undefined> {
+  /** Resolves with the sealed segment, or with undefined if it was empty. After a 'seal', the next one is a continuation. */
+  async rotate(kind: 'rotation' | 'seal' = 'rotation'): Promise<Segment | undefined> {
     this.assertOpen()
     let sealed: Segment | undefined
-    const run = async () => {
+    const done = this.queueTask(kind, async () => {
       try {
         await this.#discardPartialWrite()
-        sealed = await this.#rotate(isContinuation)
+        sealed = await this.#rotate(kind === 'seal' || undefined)
       } catch (error) {
         if (!(error instanceof PublishDeclined)) throw error
         this.#dueRotation ??= { error: error.cause }
         throw ioError('creating a segment in', this.name, error.cause)
       }
-    }
-    this.#rotations.add(run)
-    // compact() blocks compression, so it must not queue behind a write that waits for compression.
-    const done = isContinuation ? this.runUnblocked(run) : this.runInOrder(run)
+    })
     this.builder.startSegment()
     await done
     return sealed
@@ -480,7 +474,8 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
    * @throws PublishDeclined if the new segment could not be created. The old one is then still active.
    */
   async #rotate(isContinuation?: true): Promise<Segment | undefined> {
-    // Only a task that overtakes the queue gets here then. The active segment has a successor already.
+    // A task such as sealForRemoval() can overtake commits whose segments are written, but not yet in the manifest.
+    // The first of those segments already follows the active one, so a rotation would fork the chain.
     if (this.#unrecorded !== undefined) throw new PublishDeclined(this.#unrecorded.error)
     if (this.store.active.isEmpty) {
       this.#dueRotation = undefined
@@ -608,7 +603,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
 
   /** Seals the active segment so that it can be deleted or compressed. That frees space, so it may use the reserve. */
   sealForRemoval(): Promise<void> {
-    return this.runUnblocked(async () => {
+    return this.queueTask('maintenance', async () => {
       try {
         await this.#discardPartialWrite()
         await this.store.reserve.use(() => this.#rotate())
@@ -669,7 +664,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   async maintain<R>(run: () => Promise<R>): Promise<R> {
     if (!isWorking(this)) throw this.statusError()
     let result: R
-    await this.runUnblocked(async () => {
+    await this.queueTask('maintenance', async () => {
       result = await run()
     })
     return result!
