@@ -2,6 +2,7 @@ import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { beforeEach, describe, expect, it } from 'vitest'
 import { inspectWal } from '../../src/extensions/admin/index.js'
 import { fileContents, indexes, useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
+import { ManualClock } from '../helpers/manual-clock.js'
 import { openLog } from '../helpers/open-log.js'
 import { until } from '../helpers/waiting.js'
 
@@ -59,7 +60,8 @@ it.each([
 })
 
 it('changes a checkpoint only while the writer is stopped', async () => {
-  const wal = await openLog('log')
+  // On the real clock, the writer would report the consumer's state after a second.
+  const wal = await openLog('log', { clock: new ManualClock() })
   expect((await walrus('consumers delete log mailer')).err).toContain('WAL_LOCKED')
   expect(await json('consumers list log')).toMatchObject([{ state: 'unknown', lagEntries: 5 }])
   await wal.close()
