@@ -50,7 +50,7 @@ const TESTS = {
   },
   mutants: {
     about: 'Broken lines that the tests must notice',
-    commands: [compile('mutants'), 'build/mutants/test/system/mutants/main.js'],
+    commands: [BUILD, compile('mutants'), 'build/mutants/test/system/mutants/main.js'],
   },
   'slow-machine': {
     about: 'The unit tests, with late fsyncs and a stalling event loop: [FILE...]',

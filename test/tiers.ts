@@ -62,16 +62,51 @@ export const UNBUNDLED = [
 ]
 
 /**
- * Only `.ci/run --release` runs these. Each either tests a sample program or another project's software, or repeats on a
- * larger scale what another file does in every run. No mutant may depend on one of them.
+ * Only `.ci/run --release` runs the integration tests whose paths start like this. Each either tests a sample program or
+ * another project's software, or repeats on a larger scale what another file does in every run.
  */
-export const RELEASE = [
-  'test/{docs,examples}/!(import-exports|jobs|own-state|record-a-stream|rotation).integration.test.ts',
-  'test/extensions/inspector/!(changes).integration.test.ts',
-  'test/extensions/jetstream/{deployments,dropped-requests,failover,guide,partial-partition,pauses,scaling}.integration.test.ts',
-  'test/extensions/shared/{cluster,contract}.integration.test.ts',
-  'test/extensions/ship/{claims,erasure,simulation}.integration.test.ts',
-  'test/system/{backup-drill,erasure,hosts-drill,matrix,mounts,repair,serializability,states,status-drill}/*.integration.test.ts',
-  'test/system/{crash/crash,guard/memory,simulation/simulation}.integration.test.ts',
-  'test/system/timing/thorough.long.test.ts',
+export const RELEASE_PREFIXES = [
+  'test/docs/',
+  'test/examples/',
+  'test/extensions/inspector/',
+  'test/extensions/jetstream/deployments.',
+  'test/extensions/jetstream/dropped-requests.',
+  'test/extensions/jetstream/failover.',
+  'test/extensions/jetstream/guide.',
+  'test/extensions/jetstream/partial-partition.',
+  'test/extensions/jetstream/pauses.',
+  'test/extensions/jetstream/scaling.',
+  'test/extensions/shared/cluster.',
+  'test/extensions/shared/contract.',
+  'test/extensions/ship/claims.',
+  'test/extensions/ship/erasure.',
+  'test/extensions/ship/simulation.',
+  'test/system/backup-drill/',
+  'test/system/crash/crash.',
+  'test/system/erasure/',
+  'test/system/guard/memory.',
+  'test/system/hosts-drill/',
+  'test/system/matrix/',
+  'test/system/mounts/',
+  'test/system/repair/',
+  'test/system/serializability/',
+  'test/system/simulation/simulation.',
+  'test/system/states/',
+  'test/system/status-drill/',
+  'test/system/timing/',
 ]
+
+/** Every run keeps these files of the folders above. */
+export const GATE_SAMPLES = [
+  'test/docs/import-exports.integration.test.ts',
+  'test/docs/jobs.integration.test.ts',
+  'test/docs/record-a-stream.integration.test.ts',
+  'test/docs/rotation.integration.test.ts',
+  'test/examples/own-state.integration.test.ts',
+  'test/extensions/inspector/changes.integration.test.ts',
+]
+
+export function isReleaseOnly(path: string): boolean {
+  const isListed = RELEASE_PREFIXES.some(prefix => path.startsWith(prefix)) && !GATE_SAMPLES.includes(path)
+  return isListed && path.endsWith('.integration.test.ts')
+}

@@ -11,9 +11,25 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
+  all-tests:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 130
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo env "PATH=$PATH" bash .ci/run --release
+
   # The build runs third-party code, so it gets no token that could publish.
   pack:
-    needs: ci
+    needs: [ci, all-tests]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:

@@ -25,7 +25,7 @@ const randomId = () => randomBytes(16).toString('base64url')
 /** Starts a temporary single-node cluster in KRaft mode, on loopback. */
 export async function startKafka(): Promise<KafkaServer> {
   const jars = fromRoot('build/tools/kafka')
-  if (!existsSync(jars)) throw new Error('Kafka is not installed. Run scripts/install-test-tools.sh.')
+  if (!existsSync(jars)) throw new Error('Kafka is not installed. Run scripts/install-test-tools.sh --release.')
   // The optimizing compiler and a parallel collector cost more CPU than they save in a short run.
   const java = ['-Xmx256m', '-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC', '-cp', `${jars}/*`]
   const directory = tempDirectory('kafka')

@@ -30,13 +30,13 @@ export function applyBreak(bug: Break, file: string, source: string): string {
   }
 }
 
-/** A plugin for Rolldown and Vite that applies the bug as they load the sources. They must run in the project root. */
+/** A plugin for Rolldown that applies the bug as it loads the sources. It must run in the project root. */
 export function breakPlugin(bug: Break) {
   const files = new Map(brokenFiles(bug).map(file => [resolve(file), file]))
   return {
     name: 'break',
     transform(source: string, id: string): string | undefined {
-      const file = files.get(resolve(id.split('?')[0]!))
+      const file = files.get(resolve(id))
       return file === undefined ? undefined : applyBreak(bug, file, source)
     },
   }

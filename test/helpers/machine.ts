@@ -4,7 +4,8 @@ import { delimiter, join } from 'node:path'
 /** Throws unless all the programs are on PATH. Integration tests fail rather than skip if one is missing. */
 export function requireTools(...tools: string[]): void {
   const missing = tools.filter(tool => findTool(tool) === undefined)
-  if (missing.length > 0) throw new Error(`This test needs ${missing.join(', ')}. Run scripts/install-test-tools.sh.`)
+  if (missing.length > 0)
+    throw new Error(`This test needs ${missing.join(', ')}. Run scripts/install-test-tools.sh --release.`)
 }
 
 /** Like requireTools(), for tests that also mount file systems or create namespaces. */

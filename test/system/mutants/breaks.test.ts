@@ -3,6 +3,7 @@ import { describe, expect, it } from 'vitest'
 import { applyBreak, type Break, brokenFiles } from '../../helpers/breaks.js'
 import { fromRoot } from '../../helpers/project.js'
 import { readProjectFile } from '../../helpers/project-files.js'
+import { isReleaseOnly } from '../../tiers.js'
 import { CONTROLS as BACKUP_CONTROLS } from '../backup-drill/controls.js'
 import { CONTROLS as CRASH_CONTROLS } from '../crash/controls.js'
 import { CONTROLS as SIMULATION_CONTROLS } from '../simulation/controls.js'
@@ -28,8 +29,9 @@ describe.each(Object.entries(TABLES))('%s', (_, table) => {
   })
 })
 
-it('finds the suites that the mutants name', () => {
-  expect(MUTANTS.flatMap(({ suites }) => suites).filter(suite => !existsSync(fromRoot(suite)))).toEqual([])
+it('runs the suites that the mutants name at each landing', () => {
+  const suites = MUTANTS.flatMap(mutant => mutant.suites)
+  expect(suites.filter(suite => !existsSync(fromRoot(suite)) || isReleaseOnly(suite))).toEqual([])
 })
 
 describe('applyBreak()', () => {
