@@ -1,6 +1,6 @@
 // The `prepare` script, which builds dist/ for an install from a Git URL. It is the only script that Yarn 1 and
-// `npm install -g` run in their clone. npm also names it when it installs a tarball, which is already built and does not
-// need it. Tests pack with `--ignore-scripts`, which leaves dist/ alone.
+// `npm install -g` run in their clone. A tarball is already built, and `npm install --strict-allow-scripts` would refuse
+// it with this script. So `prepack` removes it from package.json after the build, and `postpack` puts it back.
 import { existsSync } from 'node:fs'
 
 /** `prepack` builds for the last two. After `npm ci`, each script that needs dist/ builds it. */

@@ -54,8 +54,7 @@ const tarball = project.path(project.must('npm', 'pack', '--silent', clone).spli
 const gitUrl = `git+${pathToFileURL(root)}`
 
 await report('package managers', [
-  // npm names `prepare` even for a tarball, which does not need it.
-  ['npm', () => check('npm', ['npm', 'install', '--no-audit', '--no-fund', tarball], { mayNameScripts: true })],
+  ['npm', () => check('npm', ['npm', 'install', '--no-audit', '--no-fund', '--strict-allow-scripts', tarball])],
   [
     'npm from git',
     () =>

@@ -20,7 +20,7 @@ describe('package.json', () => {
     expect(readFileSync(fromRoot('CHANGELOG.md'), 'utf8')).toContain(`\n## [${manifest.version}]\n`)
   })
 
-  it('is built once by "npm pack --json", which prints only JSON and leaves it as it was', () => {
+  it('is built once by "npm pack --json", which prints only JSON, packs no install script and leaves it as it was', () => {
     const cwd = workingDirectory()
     for (const file of ['package.json', GIT_BUILD]) cpSync(fromRoot(file), join(cwd, file))
     const build = "import fs from 'node:fs'; fs.mkdirSync('dist'); fs.writeFileSync('dist/index.js', '')"
@@ -32,6 +32,14 @@ describe('package.json', () => {
       { files: expect.arrayContaining([expect.objectContaining({ path: 'dist/index.js' })]) },
     ])
     expect(readFileSync(join(cwd, 'package.json'), 'utf8')).toBe(readFileSync(fromRoot('package.json'), 'utf8'))
+
+    const project = workingDirectory()
+    writeFileSync(join(project, 'package.json'), '{}')
+    const tarball = join(cwd, `walrus-wal-${manifest.version}.tgz`)
+    const install = ['install', '--strict-allow-scripts', '--ignore-scripts=false', '--omit=optional', tarball]
+    expect(spawnSync('npm', install, { cwd: project, encoding: 'utf8' })).toMatchObject({ status: 0 })
+    const installed = JSON.parse(readFileSync(join(project, 'node_modules/walrus-wal/package.json'), 'utf8'))
+    expect(installed.scripts).not.toHaveProperty('prepare')
   })
 
   it('fails an install from Git that lacks the build tools, and names the step that works', () => {
