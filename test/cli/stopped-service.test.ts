@@ -2,7 +2,9 @@
 import { cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { openWriter } from '../../src/cli/support/open.js'
+import { inspectorFor } from '../../src/extensions/inspector/index.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
+import { followWal } from '../../src/index.js'
 import { readWriterReport } from '../../src/segments/follower/writer-info.js'
 import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
@@ -19,6 +21,13 @@ const problems = async (log: string) => (await info(log)).health.problems
 
 async function change(command: string): Promise<void> {
   expect(await walrus(command)).toMatchObject({ status: 0 })
+}
+
+async function inspectorState(log: string): Promise<unknown> {
+  await using follower = await followWal(log)
+  const { token, fetch, close } = inspectorFor(follower)
+  const request = new Request('http://localhost/api/state', { headers: { authorization: `Bearer ${token}` } })
+  return await (await fetch(request).finally(close)).json()
 }
 
 async function fullLog() {
@@ -124,6 +133,20 @@ it('still says crashed after a trim, also a minute later', async () => {
   expect(health.problems).toMatchObject([{ kind: 'crashed', next: expect.not.stringContaining('kill') }])
 })
 
+it('shows only the crash after a kill, and keeps no text of an error after the restart', async () => {
+  const wal = await openLog('log', { logger })
+  await wal.append('entry')
+  void wal.consumer('a', { stallTimeoutMs: 1 }).run(() => Promise.reject(new Error('quoted')), { onError: 'retry' })
+  await expect.poll(() => problems('log')).toMatchObject([{ kind: 'consumer' }])
+  cpSync('log', 'crashed', { recursive: true })
+  await wal.close()
+  expect(await problems('crashed')).toMatchObject([{ kind: 'crashed' }])
+
+  await using _restarted = await openLog('crashed', { logger })
+  await expect.poll(() => problems('crashed')).toEqual([])
+  await expect.poll(() => readFileSync('crashed/watermark').includes('quoted')).toBe(false)
+})
+
 it('does not take a live writer for crashed if it has no lock record, or no lock file', async () => {
   const wal = await openLog('log', { logger })
   onTestFinished(() => wal.close().catch(() => undefined))
@@ -154,6 +177,7 @@ it('keeps the crash and the errors of other consumers after a seek, until entrie
   const { health, consumers } = await info('crashed')
   expect(health.problems).toMatchObject([{ kind: 'crashed' }])
   expect(consumers.map(({ error }: { error?: string }) => error)).toEqual([undefined, 'b fails'])
+  expect(await inspectorState('crashed')).toMatchObject({ writer: { state: 'crashed' } })
 
   // An error can quote an entry, so what erases entries must not keep it.
   await change('compact crashed --up-to 4')
