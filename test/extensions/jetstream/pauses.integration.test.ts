@@ -1,4 +1,4 @@
-// With WALRUS_SOAK=1, this also prints how long writes pause. test/system/hosts-drill measures that for a view.
+// With WALRUS_SOAK=1, this also prints how long writes pause.
 import { setTimeout as sleep } from 'node:timers/promises'
 import { jetstreamManager } from '@nats-io/jetstream'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'

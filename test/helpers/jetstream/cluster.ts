@@ -28,11 +28,11 @@ export class NatsCluster {
     this.networks = networks
   }
 
-  /** `isolated` gives each server its own network namespace, and each of `clients` too. With `running: false`, the test calls startNode(). */
-  static async start({ isolated = false, running = true, clients = [] as string[] } = {}): Promise<NatsCluster> {
+  /** `isolated` gives each server its own network namespace. With `running: false`, the test calls startNode(). */
+  static async start({ isolated = false, running = true } = {}): Promise<NatsCluster> {
     const ports = new Map<string, number>()
     for (const port of PORTS) ports.set(port, await freePort())
-    const networks = isolated ? new Networks([...NAMES, ...clients], await freePort()) : undefined
+    const networks = isolated ? new Networks(NAMES, await freePort()) : undefined
     const cluster = new NatsCluster(tempDirectory('cluster'), ports, networks)
     if (running) for (const name of NAMES) cluster.startNode(name)
     return cluster

@@ -47,10 +47,10 @@ export class Program {
   readonly #child: ChildProcess
   #output = ''
 
-  constructor(code: string, commandPrefix: string[] = []) {
-    const [command, ...args] = [...commandPrefix, process.execPath, '--input-type=module', '--eval', code]
+  constructor(code: string) {
+    const args = ['--input-type=module', '--eval', code]
     // In the project, so that the program finds the package by its name.
-    this.#child = spawn(command!, args, { cwd: projectRoot, stdio: ['ignore', 'pipe', 'inherit'] })
+    this.#child = spawn(process.execPath, args, { cwd: projectRoot, stdio: ['ignore', 'pipe', 'inherit'] })
     this.#child.stdout!.setEncoding('utf8').on('data', (text: string) => {
       this.#output += text
     })

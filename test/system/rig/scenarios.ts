@@ -104,7 +104,35 @@ async function cutOffMachines(rig: Rig): Promise<void> {
   await partition(rig, 'the leader and one follower are cut apart', cutOneRoute)
 }
 
+/** The writer, or the owner of a service, ends in each way. */
+async function loseWriters(rig: Rig): Promise<void> {
+  const { hosts, servers } = rig
+  async function harmWriter(name: string, harm: (writer: Host) => unknown): Promise<void> {
+    const writer = await rig.progress()
+    await rig.fault(name, () => harm(writer))
+  }
+
+  await harmWriter('the writer closes', writer => {
+    hosts.send(writer, 'close')
+    return writer.exited
+  })
+  await harmWriter('the writer is killed', ({ machine }) => hosts.restart([machine]))
+  await harmWriter('the writer freezes, and wakes up after a takeover', async ({ child }) => {
+    child.kill('SIGSTOP')
+    await rig.writes()
+    child.kill('SIGCONT')
+  })
+
+  const leader = await rig.gatherLeaders()
+  await harmWriter(`the writer and the leader ${leader} are killed`, ({ machine }) =>
+    Promise.all([servers.stop([leader]), hosts.restart([machine])]),
+  )
+  servers.start(leader)
+}
+
 export const SCENARIOS: Record<string, Scenario> = {
+  hosts: { run: loseWriters },
+
   partitions: { run: cutOffMachines },
 
   minority: {
@@ -201,22 +229,8 @@ export const SCENARIOS: Record<string, Scenario> = {
     isServed: true,
     hasDisks: true,
     async run(rig) {
-      const { network, servers, hosts } = rig
-      const harmOwner = async (name: string, harm: (owner: Host) => unknown) => {
-        const owner = await rig.progress()
-        await rig.fault(name, () => harm(owner))
-      }
-      await harmOwner('the owner closes', owner => {
-        hosts.send(owner, 'close')
-        return owner.exited
-      })
-      await harmOwner('the owner is killed', ({ machine }) => hosts.restart([machine]))
-      await harmOwner('the owner freezes, and wakes up after a takeover', async ({ child }) => {
-        child.kill('SIGSTOP')
-        await rig.writes()
-        child.kill('SIGCONT')
-      })
-
+      const { network, servers } = rig
+      await loseWriters(rig)
       await partition(rig, 'the owner hears nothing', (_, owner) => network.dropOneWay(servers.names, [owner]))
       await partition(rig, 'nobody hears the owner', (_, owner) => network.dropOneWay([owner], servers.names))
       const cutOwner: Partition = (_, owner) => network.isolate([owner])
