@@ -5,7 +5,6 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { firstValueFrom, lastValueFrom } from 'rxjs'
 import type { FileSystem } from '../../../src/common/backend/file-system.js'
 import { viewOfHold } from '../../../src/common/hold-kind.js'
-import { nodeFileSystem } from '../../../src/file-system/node.js'
 import { json, openWal, type Wal, type WalOptions } from '../../../src/index.js'
 import { verifyWal } from '../../../src/integrity/verify.js'
 import { scanLog } from '../../../src/rxjs.js'
@@ -17,7 +16,7 @@ const SAVE_INTERVALS = { fast: 1, lazy: 3_600_000 }
 const logger = { debug() {}, info() {}, warn() {}, error() {} }
 const mix = (hash: number, n: number) => (Math.imul(hash, 31) + n) | 0
 
-export function openRecorder(path: string, options: Pick<WalOptions, 'fileSystem' | 'sync' | 'createIfMissing'> = {}) {
+export function openRecorder(path: string, options: Pick<WalOptions, 'fileSystem' | 'sync' | 'createIfMissing'>) {
   const retention = { maxBytes: 256 * 1024, deleteConsumed: true, holdForConsumers: Object.keys(SAVE_INTERVALS) }
   return openWal(path, { encoding: json<Reading>(), retention, logger, highWaterMark: 16_384, ...options })
 }
@@ -39,13 +38,13 @@ export function record(wal: Wal<Reading>, pause: () => Promise<unknown>): Promis
   return Promise.all([pipeline(readings, wal.writable()), ...viewsOf(wal).map(view => lastValueFrom(view))])
 }
 
-export async function assertExact(path: string, acknowledged: number, fileSystem?: FileSystem): Promise<void> {
+export async function assertExact(path: string, acknowledged: number, fileSystem: FileSystem): Promise<void> {
   assert.deepEqual((await verifyWal(path, { fileSystem })).findings, [])
   const wal = await openRecorder(path, { fileSystem, createIfMissing: false })
   try {
     assert(wal.lastIndex >= acknowledged, 'acknowledged entries are missing')
     for (const { name, checkpointIndex } of wal.consumers()) {
-      const [newest] = await listSnapshots(fileSystem ?? nodeFileSystem, path, viewOfHold(name) ?? name)
+      const [newest] = await listSnapshots(fileSystem, path, viewOfHold(name) ?? name)
       assert(checkpointIndex <= (newest?.index ?? 0), 'a hold is ahead of its snapshot')
     }
 
