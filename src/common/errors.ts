@@ -1,4 +1,5 @@
 import { escapeControls, printable } from '../util/printable.js'
+import { describeThrownObject } from '../util/thrown-object.js'
 
 /** All error codes. docs/reference/errors.md gives the cause and remedy of each. */
 export type WalErrorCode =
@@ -132,7 +133,7 @@ export function describeError(error: unknown, maxLength = Infinity): string {
   // A documentation link or a period in front of the colon would hide that a cause follows.
   const parts = messages.map((message, i) => (i < messages.length - 1 ? reasonOf(message) : message))
   const text = parts.join(': ')
-  if (text.length <= maxLength) return text
+  if (text.length <= maxLength) return text || 'An empty message'
   const share = Math.floor((maxLength + 2) / parts.length) - 2
   return parts.map(message => (message.length > share ? `${message.slice(0, share - 1)}…` : message)).join(': ')
 }
@@ -143,11 +144,12 @@ function readError(error: unknown): { message: string; causes: unknown[] } {
     const { message, cause, errors } = Object(error)
     // These are the issues of a schema. The message has the first few, and all of them can be a very long text.
     if (error instanceof WalError && Array.isArray(cause)) return { message, causes: [] }
-    const causes = [cause, ...(Array.isArray(errors) ? errors.slice(0, MAX_CAUSES) : [])]
-    return {
-      message: typeof message === 'string' ? message : messageOf(error),
-      causes: causes.filter(each => each !== undefined && each !== null),
-    }
+    // A plain object without a message can be a record, whose `cause` and `errors` are data.
+    const hasMessage = typeof message === 'string'
+    const listed = hasMessage ? [cause, ...(Array.isArray(errors) ? errors.slice(0, MAX_CAUSES) : [])] : []
+    const causes = listed.filter(each => each !== undefined && each !== null)
+    if (hasMessage && (message.trim() !== '' || causes.length > 0)) return { message, causes }
+    return { message: error === Object(error) ? describeThrownObject(Object(error)) : messageOf(error), causes }
   } catch {
     return { message: messageOf(error), causes: [] }
   }
