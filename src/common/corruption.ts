@@ -92,8 +92,12 @@ function isRetained({ segment, lastIndex = Infinity }: Location, log: RetainedPa
   return segment === undefined ? lastIndex >= log.firstIndex : log.segmentInfos().some(({ path }) => path === segment)
 }
 
+export function entriesText(firstIndex: number, lastIndex: number): string {
+  return firstIndex === lastIndex ? `entry ${firstIndex}` : `entries ${firstIndex} to ${lastIndex}`
+}
+
 function describeLocation({ kind, segment, firstIndex, lastIndex }: Location): string {
   if (segment !== undefined) return `the segment ${segment}`
-  if (firstIndex !== undefined && lastIndex !== undefined) return `entries ${firstIndex} to ${lastIndex}`
+  if (firstIndex !== undefined && lastIndex !== undefined) return entriesText(firstIndex, lastIndex)
   return kind === 'manifest' ? 'its manifest' : 'its data'
 }

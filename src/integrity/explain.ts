@@ -1,4 +1,5 @@
 import type { FileSystem } from '../common/backend/file-system.js'
+import { entriesText } from '../common/corruption.js'
 import { WalError } from '../common/errors.js'
 import type { Finding } from '../common/types/reports.js'
 import { examineLog } from './examine.js'
@@ -27,6 +28,6 @@ function isSame({ kind, segment, lastIndex }: Finding, error: WalError): boolean
 function withIndexRange(error: WalError, { firstIndex, lastIndex }: Finding): WalError {
   if (firstIndex === undefined || (firstIndex === error.firstIndex && lastIndex === error.lastIndex)) return error
   const { code, kind, segment, offset, message, cause } = error
-  const lost = `Entries ${firstIndex} to ${lastIndex} are unreadable.`
+  const lost = `Cannot read ${entriesText(firstIndex, lastIndex!)}.`
   return new WalError(code, `${message} ${lost}`, { kind, segment, firstIndex, lastIndex, offset, cause })
 }

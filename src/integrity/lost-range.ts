@@ -1,3 +1,4 @@
+import { entriesText } from '../common/corruption.js'
 import type { Finding } from '../common/types/reports.js'
 import type { LinkFinding } from '../segments/catalog/links.js'
 import type { Lineage } from './lineage.js'
@@ -39,7 +40,7 @@ function withRange(survey: Survey, { finding, follows }: LinkFinding, results: r
     return { ...rest, message: `${message} An unknown number of entries starting at index ${firstIndex} may be lost.` }
   }
   const isLowerBound = knownEnd === undefined && !survey.manifest.closed
-  const lost = `The log lacks entries ${firstIndex} to ${lastIndex}${isLowerBound ? ' at least' : ''}.`
+  const lost = `The log lacks ${entriesText(firstIndex, lastIndex)}${isLowerBound ? ' at least' : ''}.`
   return { ...finding, firstIndex, lastIndex, message: `${finding.message} ${lost}` }
 }
 

@@ -22,10 +22,11 @@ export async function run(
 function reportText(directory: string, report: VerifyReport): string {
   const { entries, bytes, segments, findings, throughPageCache } = report
   const source = isUrl(directory) ? 'from any replica' : `in ${plural(segments.length, 'segment')}`
+  const hasOnlyGaps = findings.length > 0 && findings.every(({ kind }) => kind === 'gap')
   return linesText([
     ...findings.map(({ kind, message }) => `${kind}: ${message}`),
     `verified ${plural(entries, 'entry', 'entries')} ${source}, ${bytesText(bytes)} read`,
     ...(throughPageCache ? ['Reads used the page cache, which can hide corruption on the disk.'] : []),
-    `${directory}: ${verdict(findings, isUrl(directory) ? undefined : directory)}`,
+    `${directory}: ${verdict(findings, isUrl(directory) ? undefined : directory)}${hasOnlyGaps ? ' (see --allow-gaps)' : ''}`,
   ])
 }

@@ -31,5 +31,5 @@ export function verdict(findings: readonly Finding[], directory: string | undefi
   if (has('manifest') || has('checkpoint'))
     return 'the log needs no repair. Restart the service, which writes the damaged file again.'
   if (has('torn')) return 'ends in a torn write, which the next open discards'
-  return has('gap') ? 'intact, except for gaps from an earlier repair (see --allow-gaps)' : 'intact'
+  return has('gap') ? 'intact, except for gaps from an earlier repair' : 'intact'
 }

@@ -1,4 +1,4 @@
-import { REPAIR_ADVICE } from '../../common/corruption.js'
+import { entriesText, REPAIR_ADVICE } from '../../common/corruption.js'
 import { WalError } from '../../common/errors.js'
 import type { Segment } from '../../segments/model/segment.js'
 import type { ScanFailure } from '../../segments/reading/scan.js'
@@ -13,7 +13,7 @@ export function entryInGap(
   index: number,
   { firstIndex, lastIndex, segment }: { firstIndex: number; lastIndex: number; segment: Segment },
 ): WalError {
-  const message = `Entries ${firstIndex} to ${lastIndex} were lost and a repair recorded them as a gap. Continue from ${lastIndex + 1}, or read with skipGaps.`
+  const message = `A repair recorded the loss of ${entriesText(firstIndex, lastIndex)} as a gap. Continue from ${lastIndex + 1}, or read with skipGaps.`
   return new WalError('WAL_CORRUPT', message, { kind: 'gap', segment: segment.path, index, firstIndex, lastIndex })
 }
 
@@ -37,7 +37,7 @@ export function corruptionAt(
   { path, lastIndex }: Segment,
   { index, offset, reason }: { index: number; offset: number; reason: string },
 ): WalError {
-  const message = `Corrupt segment ${path}: ${reason} at offset ${offset}. Entries ${index} to ${lastIndex} may be affected. ${REPAIR_ADVICE}`
+  const message = `Corrupt segment ${path}: ${reason} at offset ${offset}. This may affect ${entriesText(index, lastIndex)}. ${REPAIR_ADVICE}`
   const where = { segment: path, offset, index, firstIndex: index, lastIndex }
   return new WalError('WAL_CORRUPT', message, { kind: 'corrupt', ...where })
 }

@@ -126,10 +126,10 @@ describe('ship --once of a damaged log', () => {
   })
 
   it.each<[string, () => unknown, RegExp]>([
-    ['a changed byte', () => spoil(-1, 110), /entries 110 to 110 are unreadable/],
-    ['EIO', () => unreadable(segment(-1), offsetOf(-1, 110)), /entries 10\d to 11\d are unreadable/],
-    ['a missing segment', () => rmSync(segment(-1)), /entries 101 to 115 are unreadable/],
-    ['an older damage too', () => [spoil(-1, 110), rmSync(segment(0))], /entries 110 to 110 are unreadable/],
+    ['a changed byte', () => spoil(-1, 110), /entry 110 cannot be read/],
+    ['EIO', () => unreadable(segment(-1), offsetOf(-1, 110)), /entries 10\d to 11\d cannot be read/],
+    ['a missing segment', () => rmSync(segment(-1)), /entries 101 to 115 cannot be read/],
+    ['an older damage too', () => [spoil(-1, 110), rmSync(segment(0))], /entry 110 cannot be read/],
   ])('fails and names the entries that were never shipped, with %s', async (_, damage, named) => {
     await appendUpTo(100, { ship: true })
     await appendUpTo(115)
@@ -247,7 +247,7 @@ describe('ship --once of a damaged log', () => {
     await losePower()
     spoil(-1, 110)
 
-    const named = expect.stringContaining('entries 110 to 110 are unreadable')
+    const named = expect.stringContaining('entry 110 cannot be read')
     expect(await walrus('ship log archive --once')).toMatchObject({ status: 1, err: named })
   })
 
