@@ -4,6 +4,9 @@ import { useLayoutEffect, useState } from 'preact/hooks'
 /** An empty string or array removes the parameter. */
 type Changes = Record<string, string | number | string[]>
 
+/** The state in which the user has left each view. */
+const lastParams = new Map<string, URLSearchParams>()
+
 function currentRoute(): { view: string; params: URLSearchParams } {
   const [view = '', ...query] = location.hash.slice(1).split('?')
   return { view, params: new URLSearchParams(query.join('?')) }
@@ -16,6 +19,7 @@ export function useRoute() {
     addEventListener('hashchange', update)
     return () => removeEventListener('hashchange', update)
   }, [])
+  lastParams.set(route.view, route.params)
   return route
 }
 
@@ -28,6 +32,12 @@ export function viewUrl(view: string, changes: Changes): string {
     for (const value of [values].flat()) if (value !== '') params.append(name, String(value))
   }
   return params.size === 0 ? `#${view}` : `#${view}?${params}`
+}
+
+/** Links to a view as the user has left it, so that a search outlasts a look at another view. */
+export function returnUrl(view: string): string {
+  const params = lastParams.get(view)
+  return params?.size ? `#${view}?${params}` : `#${view}`
 }
 
 export const entriesUrl = (changes: Changes) => viewUrl('entries', changes)

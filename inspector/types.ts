@@ -9,8 +9,10 @@ import type { Exporter } from './use-export.js'
 
 export type { EntryPage, EntryQuery, EntryReport, EntryRow } from '../src/extensions/inspector/entries.js'
 export type { KeyPage } from '../src/extensions/inspector/keys.js'
+export type { Standing } from '../src/extensions/inspector/versions.js'
 export type { Sample, SegmentReport, VerificationState }
-export type Consumer = ReturnType<typeof consumerReport> & { isView?: true; isConcurrent?: true }
+/** `view` is the name of a view of scanLog(), whose checkpoint has a prefix. */
+export type Consumer = ReturnType<typeof consumerReport> & { isView?: true; view?: string; isConcurrent?: true }
 
 /** The response of `api/state`. Unknown facts are omitted. */
 export interface State {

@@ -23,12 +23,15 @@ export interface Exporter {
   start(request: ExportRequest): void
   cancel(): void
   dismiss(): void
+  /** Dismisses the outcome if the user has gone on to another search. */
+  showQuery(query: EntryQuery): void
 }
 
 /** Downloads all matches. It belongs to the app, so that an export continues when the user opens another view. */
 export function useExport(generation: string | undefined): Exporter {
   const [percent, setPercent] = useState<number>()
   const [outcome, setOutcome] = useState<Outcome>()
+  const exported = useRef<EntryQuery>(undefined)
   const controller = useRef<AbortController>(undefined)
   useEffect(
     () => () => controller.current?.abort(new Error('The log was truncated, compacted or reopened.')),
@@ -36,6 +39,7 @@ export function useExport(generation: string | undefined): Exporter {
   )
   const start = async (request: ExportRequest) => {
     controller.current = new AbortController()
+    exported.current = request.query
     setOutcome(undefined)
     addEventListener('beforeunload', askBeforeLeaving)
     try {
@@ -47,7 +51,11 @@ export function useExport(generation: string | undefined): Exporter {
     removeEventListener('beforeunload', askBeforeLeaving)
     setPercent(undefined)
   }
-  return { percent, outcome, start, cancel: () => controller.current?.abort(), dismiss: () => setOutcome(undefined) }
+  const dismiss = () => setOutcome(undefined)
+  const showQuery = (query: EntryQuery) => {
+    if ((['filter', 'search', 'key'] as const).some(name => query[name] !== exported.current?.[name])) dismiss()
+  }
+  return { percent, outcome, start, cancel: () => controller.current?.abort(), dismiss, showQuery }
 }
 
 function askBeforeLeaving(event: Event): void {

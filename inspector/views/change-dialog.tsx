@@ -35,6 +35,8 @@ export function ChangeDialog({ title, confirmLabel, input, children, writerState
   useEffect(() => {
     if (error?.isBusy && (writerState === 'closed' || writerState === 'crashed')) setResult({})
   }, [writerState])
+  // Unlike the removal of the element, this returns the focus to the button that has opened it.
+  const close = () => dialog.current?.close()
   const fail = (cause: unknown) => setResult({ error: refusalOf(cause) })
 
   const showSummary = (event: Event) => {
@@ -44,11 +46,11 @@ export function ChangeDialog({ title, confirmLabel, input, children, writerState
   const confirm = () => {
     setApplying(true)
     current!.apply!()
-      .then(onClose, fail)
+      .then(close, fail)
       .finally(() => setApplying(false))
   }
   const cancel = (
-    <button type="button" onClick={onClose}>
+    <button type="button" onClick={close}>
       Cancel
     </button>
   )

@@ -8,10 +8,16 @@ import { ChangeDialog, type Plan } from './change-dialog.jsx'
 
 const MIB = 1 << 20
 
+/** A sentence that says what was done, and what it is about. */
+export interface Done {
+  text: string
+  deletedName?: string
+  firstIndex?: number
+}
+
 interface DialogProps {
   state: State
-  /** Gets a sentence that says what was done. */
-  onDone: (text: string) => void
+  onDone: (done: Done) => void
   onClose: () => void
 }
 
@@ -21,7 +27,10 @@ export function DeleteDialog({ name, state, onDone, onClose }: DialogProps & { n
     const backlog = plural(Math.max(0, lastIndex - firstIndex + 1 - finished), 'entry', 'entries')
     return {
       summary: `${name} will be deleted with ${backlog} unprocessed. It then no longer holds the entries from ${formatCount(firstIndex)} on, including any that are appended after this summary.`,
-      apply: () => change('delete', { consumer: name, firstIndex }).then(() => onDone(`${name} was deleted.`)),
+      apply: () =>
+        change('delete', { consumer: name, firstIndex }).then(() =>
+          onDone({ text: `${name} was deleted.`, deletedName: name }),
+        ),
     }
   }
   return (
@@ -50,7 +59,7 @@ export function TrimDialog({ state, onDone, onClose }: DialogProps) {
   const trim = async (before: number) => {
     const { removedSegments, freedBytes, firstIndex } = await change<TrimReport>('trim', { before })
     const deleted = `${plural(removedSegments, 'segment')} (${formatBytes(freedBytes)})`
-    onDone(`Deleted ${deleted}. The log now starts at entry ${formatCount(firstIndex)}.`)
+    onDone({ text: `Deleted ${deleted}. The log now starts at entry ${formatCount(firstIndex)}.`, firstIndex })
   }
   const plan = async (): Promise<Plan> => {
     const report = await get<TrimReport>('trim', { keepBytes: Math.floor(Number(input) * MIB) })

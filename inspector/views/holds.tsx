@@ -1,19 +1,25 @@
-import { useState } from 'preact/hooks'
+import { useEffect, useState } from 'preact/hooks'
 import type { HoldReport } from '../../src/engine/hold-advice.js'
 import { keepsLogFull } from '../../src/extensions/admin/held-space.js'
 import { Alert } from '../components.jsx'
 import { formatCount } from '../format.js'
 import type { State } from '../types.js'
-import { DeleteDialog, TrimDialog } from './freeing-dialogs.jsx'
+import { Confirmation } from './confirmation.jsx'
+import { DeleteDialog, type Done, TrimDialog } from './freeing-dialogs.jsx'
 import { useHolds } from './use-holds.js'
 
 /** Who keeps the log's entries, and what frees a full log. */
 export function Holds({ state }: { state: State }) {
   const { full, readOnlyReason } = state
-  const { holds, error, reload } = useHolds(state)
+  const { holds, answer, error, reload } = useHolds(state)
   const [deleting, setDeleting] = useState<string>()
   const [isTrimming, setTrimming] = useState(false)
-  const [done, setDone] = useState<string>()
+  const [done, setDone] = useState<Done>()
+  // A listed name holds the log again after a restart, and retention moves the start of the log.
+  useEffect(() => {
+    const isBack = holds?.some(({ name }) => name === done?.deletedName)
+    if (isBack || state.firstIndex! > (done?.firstIndex ?? Infinity)) setDone(undefined)
+  }, [answer])
   const close = () => {
     setDeleting(undefined)
     setTrimming(false)
@@ -25,11 +31,7 @@ export function Holds({ state }: { state: State }) {
   return (
     <>
       <Alert>{error}</Alert>
-      {done && (
-        <p class="notice good" data-testid="confirmation" role="status">
-          {done}
-        </p>
-      )}
+      {done && <Confirmation text={done.text} />}
       {full && (
         <section class="card">
           <h2>What frees the log</h2>
@@ -95,12 +97,14 @@ function canDelete({ name, kind }: HoldReport, { isWriter, consumers = [] }: Sta
 function nextStep({ full, writer, segments = [] }: State, blocking: HoldReport[] | undefined): string {
   const isStopped = writer?.state === 'closed' || writer?.state === 'crashed'
   const then = isStopped ? 'Then start the service.' : 'Writes then resume by themselves.'
-  if (segments.length === 0) return `Get the slowest reader under Consumers running, or raise the limit. ${then}`
+  // A log reads its options only when it is opened.
+  const raise = `Or raise retention.maxBytes, and ${isStopped ? 'start' : 'restart'} the service.`
+  if (segments.length === 0) return `Get the slowest reader under Consumers running. ${then} ${raise}`
 
   const names = blocking?.map(({ label }) => label).join(' and ')
   const held = names
     ? `The oldest segment is held by ${names}, so it cannot be deleted. The table says what releases it. `
     : ''
-  if (full!.cause === 'limit') return `${held}You can raise retention.maxBytes. ${then}`
+  if (full!.cause === 'limit') return `${held || 'Let the slowest reader catch up. '}${then} ${raise}`
   return `Free space outside the log, or enlarge the volume, but delete no file of the log by hand. ${held}${then}`
 }

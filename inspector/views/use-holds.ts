@@ -2,12 +2,12 @@ import { useEffect, useState } from 'preact/hooks'
 import type { HoldReport } from '../../src/engine/hold-advice.js'
 import { withReader } from '../../src/extensions/admin/held-space.js'
 import { errorMessage, get } from '../api.js'
-import type { State } from '../types.js'
+import type { Consumer, State } from '../types.js'
 
 /** Reading the holds can verify whole snapshots, so it is too slow for every poll. */
 const REFRESH_MS = 10_000
 
-/** `holds` is undefined while they load, and for a follower on JetStream. */
+/** `holds` is undefined while they load, and for a follower on JetStream. `answer` changes with each response. */
 export function useHolds({ generation, firstIndex, writer, consumers = [] }: State) {
   const [result, setResult] = useState<{ holds?: HoldReport[]; error?: string }>({})
   const [reloads, setReloads] = useState(0)
@@ -26,6 +26,18 @@ export function useHolds({ generation, firstIndex, writer, consumers = [] }: Sta
       controller.abort()
       clearTimeout(timer)
     }
-  }, [generation, isRunning || firstIndex, readers, reloads])
-  return { error: result.error, holds: result.holds?.map(hold => withReader(hold, consumers)), reload }
+  }, [generation, writer?.state, writer?.pid, isRunning || firstIndex, readers, reloads])
+  return {
+    answer: result,
+    error: result.error,
+    holds: result.holds?.map(hold => withReader(asView(hold, consumers), consumers)),
+    reload,
+  }
+}
+
+/** The files have only the listed name of a reader that has stored nothing. Its running service knows if it is a view. */
+function asView(hold: HoldReport, consumers: readonly Consumer[]): HoldReport {
+  const view = consumers.find(({ view }) => view === hold.name)
+  if (view === undefined || consumers.some(({ name }) => name === hold.name)) return hold
+  return { ...hold, name: view.name, kind: 'view', label: `view '${hold.name}'` }
 }

@@ -5,12 +5,17 @@ interface Versions {
   key: string
   first: number
   last: number
-  /** Of the log. The versions of the entries before it were removed by retention, and not by a deletion. */
-  firstIndex: number
+  /** Whether the log still stores a deleted version. */
+  hasEarlier: boolean
 }
 
 /** The versions of a key that are not deleted, reloaded when the log changes. Undefined while they are unknown. */
-export function useVersions(key: string | undefined, lastIndex: number): Versions | undefined {
+export function useVersions(
+  key: string,
+  lastIndex: number,
+  generation: string,
+  firstIndex: number,
+): Versions | undefined {
   const [versions, setVersions] = useState<Versions>()
   useEffect(() => {
     if (!key) return
@@ -21,6 +26,6 @@ export function useVersions(key: string | undefined, lastIndex: number): Version
       () => controller.signal.aborted || setVersions(undefined),
     )
     return () => controller.abort()
-  }, [key, lastIndex])
+  }, [key, lastIndex, generation, firstIndex])
   return versions?.key === key ? versions : undefined
 }

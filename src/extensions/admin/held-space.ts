@@ -29,5 +29,7 @@ export function withReader(hold: HoldReport, readers: readonly Reader[]): HoldRe
 function stepOf({ state, lagEntries, step: failure }: Reader, { kind, step }: HoldReport): string {
   if ((state === 'stopped' || state === 'retrying') && failure !== 'passed') return 'Fix the cause of its error.'
   if (lagEntries === 0) return 'It is at the end of the log.'
-  return state === 'running' && kind === 'consumer' ? 'It is running, and releases entries as it processes them.' : step
+  if (state !== 'running' || (kind !== 'consumer' && kind !== 'view')) return step
+  if (kind === 'consumer') return 'It is running, and releases entries as it processes them.'
+  return `It is running, and releases entries when it saves. If it does not, look for "snapshot postponed" in the logger's output.`
 }

@@ -11,6 +11,7 @@ import { listKeys, previousPage } from './keys.js'
 import { isReadable, type Session } from './session.js'
 import { readState, type StateConfig } from './state.js'
 import { unreadableState } from './unreadable.js'
+import { keyVersions, readStandings } from './versions.js'
 
 /** Resolves to the JSON body of the response. */
 type Route<Config = StateConfig> = (config: Config, query: URLSearchParams) => unknown
@@ -33,10 +34,8 @@ const routes: Readonly<Record<string, Route>> = {
   'GET api/previous-keys': async ({ log }, query) => ({
     after: await previousPage(log.reader, query.get('prefix') ?? '', query.get('after') ?? ''),
   }),
-  'GET api/versions': async ({ log }, query) => {
-    const key = query.get('key') ?? ''
-    return { key, ...(await log.reader.versions(key)), firstIndex: log.reader.firstIndex }
-  },
+  'GET api/versions': ({ log }, query) => keyVersions(log.reader, query.get('key') ?? ''),
+  'GET api/standings': ({ log }, query) => readStandings(log.reader, indexesParam(query)),
   'GET api/seek': async (config, query) =>
     previewSeek(config.log.reader, await consumerToChange(config, query.get('consumer')), targetParam(query)),
   'POST api/seek': (config, query) =>

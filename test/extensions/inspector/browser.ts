@@ -69,7 +69,7 @@ export async function inspect(wal: WalFollower<string>, route: string, allowChan
 }
 
 export const click = (name: string) => page.getByRole('button', { name, exact: true }).click()
-export const openView = (id: string) => page.click(`nav a[href="#${id}"]`)
+export const openView = (id: string) => page.click(`nav a[href^="#${id}"]`)
 export const row = (index: number) => page.locator(`#entry-${index}`)
 export const expectText = (target: string | Locator) =>
   expect.poll(() => (typeof target === 'string' ? page.getByTestId(target) : target).innerText(), TIMEOUT)

@@ -55,6 +55,10 @@ it('offers to skip the failing entry only while it is the next one', async () =>
   await click('Confirm seek')
   await expectText('error-mailer').toContain('It resumes at entry 130')
   expect(await page.getByRole('button', { name: /^Skip/ }).count()).toBe(0)
+  await expectText(page.locator(':focus')).toContain('resumes at entry 130')
+  // This run ends at the checkpoint of the seek.
+  await expect(wal.consumer('mailer').run(() => Promise.reject(new Error('again')))).rejects.toThrow()
+  await page.getByTestId('confirmation').waitFor({ state: 'detached' })
 })
 
 it('gives advice that works in an embedded page', async () => {

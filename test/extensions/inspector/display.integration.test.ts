@@ -1,20 +1,5 @@
-import { pipeline } from 'node:stream/promises'
-import { expect, it, onTestFinished } from 'vitest'
-import { json, openWal } from '../../../src/index.js'
-import { scratch } from '../../helpers/inspector.js'
-import { openWriter, startServer, uniqueName } from '../../helpers/jetstream/logs.js'
-import {
-  click,
-  createLog,
-  download,
-  enter,
-  expectText,
-  inspect,
-  inspectFromOutside,
-  openView,
-  page,
-  row,
-} from './browser.js'
+import { expect, it } from 'vitest'
+import { createLog, download, enter, expectText, inspect, page, row } from './browser.js'
 
 it('links a deleted key to its stored versions, and reports a typo in the filter where it is', async () => {
   const wal = await createLog()
@@ -64,49 +49,4 @@ it('shows the digits of a Japanese key, and the payload in a narrow window', asy
   await expectText(key).toMatch(/^東京都.*….*-0042$/)
   expect(await key.evaluate(cell => cell.scrollWidth - cell.clientWidth)).toBe(0)
   expect((await row(301).locator('td').last().boundingBox())!.width).toBeGreaterThan(250)
-})
-
-it('shows what a correction has replaced, and not the header that stores it', async () => {
-  const { directory, remove } = scratch()
-  const wal = await openWal(directory, { encoding: json<{ id: string; revision: number; cents: number }>() })
-  onTestFinished(() => wal.close().finally(remove))
-  for (const [revision, cents] of [100, 250].entries())
-    await pipeline(
-      [{ id: 'a', revision, cents }],
-      wal.writable({ uniqueBy: ({ id }) => id, newestBy: ({ revision }) => revision }),
-    )
-  await inspectFromOutside(directory, 'entries')
-  await expectText('payload').toContain('cents: 250')
-  await expectText('replaced-payload').toContain('cents: 100')
-  await click('Columns')
-  expect(await page.locator('main').innerText()).not.toContain('walrus:replaces')
-  await click('Done')
-  await page.getByTestId('replaces').getByRole('link', { name: 'entry 1' }).click()
-  await expectText('selected').toBe('Entry 1')
-  expect(await page.getByTestId('replaces').count()).toBe(0)
-})
-
-it('shows the entries, keys and consumers of a log in JetStream', async () => {
-  const { server, nc } = await startServer()
-  const name = uniqueName()
-  const wal = await openWriter(nc, name)
-  for (const line of ['a 1 first', 'b 1 second', 'a 2 corrected'])
-    await pipeline([line], wal.writable({ uniqueBy: text => text[0]!, newestBy: text => Number(text[2]) }))
-  const failAtSecond = ([entry]: readonly { index: number }[]) => {
-    if (entry!.index === 2) throw new Error('bad address')
-  }
-  await expect(wal.consumer('mailer').run(failAtSecond, { chunkMaxEntries: 1 })).rejects.toThrow()
-
-  await inspectFromOutside(`nats://127.0.0.1:${server.port}/${name}`, 'entries')
-  await expectText('payload').toBe('a 2 corrected')
-  await expectText('replaced-payload').toBe('a 1 first')
-  await openView('keys')
-  await expectText(page.locator('tbody')).toMatch(/^a\t2\t3\t.*\nb\t1\t2\t/)
-  await page.getByRole('link', { name: 'a', exact: true }).click()
-  await expectText('range').toMatch(/^2 matches/)
-  await openView('consumers')
-  await expectText('state-mailer').toBe('stopped')
-  await expectText('error-mailer').toContain('bad address')
-  await page.getByRole('link', { name: 'Entry 2' }).click()
-  await expectText('payload').toBe('b 1 second')
 })

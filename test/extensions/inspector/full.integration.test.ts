@@ -3,7 +3,6 @@ import { once } from 'node:events'
 import { statfsSync } from 'node:fs'
 import { expect, it, onTestFinished } from 'vitest'
 import { openWal, type Wal, type WalOptions } from '../../../src/index.js'
-import { scanLog } from '../../../src/rxjs.js'
 import { scratch } from '../../helpers/inspector.js'
 import { openWriter, startServer, uniqueName } from '../../helpers/jetstream/logs.js'
 import { Mount } from '../../helpers/kernel/fixtures.js'
@@ -68,7 +67,12 @@ it('frees a capped log whose service has closed it, one hold after the other', a
 
   await openView('disk')
   await confirm('Delete audit', /^audit will be deleted with \d+ entries unprocessed. It then no longer holds/)
-  await inspectFromOutside(directory, 'disk')
+  await expectText('confirmation').toContain('audit')
+  const restarted = await openWal(directory, capped(['mailer', 'audit']))
+  await page.getByTestId('confirmation').waitFor({ state: 'detached' })
+  await restarted.close()
+  await expectText('writer').toContain('closed')
+  await confirm('Delete audit', 'the entries from 1 on')
   await expectText('next-step').toContain("held by consumer 'mailer', so")
   await confirm('Delete mailer', 'the entries from 2 on, including any that are appended after this summary')
   await expectText('health').toBe('No problem recorded')
@@ -130,14 +134,6 @@ it('refuses to delete a consumer that has moved since the summary', async () => 
   await click('Confirm deletion')
   await expectText(page.getByRole('dialog')).toContain('nothing was changed')
   expect(wal.consumers()).toMatchObject([{ name: 'mailer', checkpointIndex: 9 }])
-})
-
-it('names a view that has never run once, and as a view', async () => {
-  const wal = await fullLog(logDirectory(), capped(['total']))
-  scanLog(wal, 'total', { initial: () => 0, evolve: count => count + 1, revision: 1 })
-  await inspect(wal as never, 'disk')
-  await expectText('next-step').toContain("view 'total'")
-  expect(await page.locator('main').innerText()).not.toContain("consumer 'total'")
 })
 
 it('forecasts only while it knows the retention of a log that is being written', async () => {

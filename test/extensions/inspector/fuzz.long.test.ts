@@ -19,6 +19,7 @@ const routes = [
   'api/entry?index=',
   'api/find?filter=',
   'api/versions?key=',
+  'api/standings?indexes=',
   '__proto__',
   `?token=${TOKEN}`,
 ]

@@ -50,14 +50,3 @@ it('counts only the unfinished entries of a consumer with concurrency', async ()
   await expectText('effect').toContain('with 4 entries unprocessed')
   expect((await walrus(`consumers delete ${wal.directory} mailer --dry-run`)).err).toContain('with 4 entries')
 })
-
-it('advises nothing for a reader without lag, and links to the error of a stuck one', async () => {
-  const { wal, ended } = await startService(await closedLog())
-  await ended
-  void wal.consumer('audit').run(() => undefined)
-  await inspect(wal, 'disk')
-  await expectText('hold-audit').toContain('It is at the end of the log.')
-  expect(await page.locator('main').innerText()).not.toContain('Get the reader running')
-  await page.getByTestId('hold-mailer').getByRole('link', { name: 'Show its error' }).click()
-  await expectText('error-mailer').toContain('bad address')
-})

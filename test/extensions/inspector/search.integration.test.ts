@@ -71,6 +71,8 @@ it('goes on after 100,000 matches', async () => {
   expect(await page.getByLabel('Follow').isChecked()).toBe(true)
   expect((await download()).lines).toHaveLength(300)
   await expectText('export').toMatch(/^Exported 300 entries.*only 50 /)
+  await enter('search', 'Ann')
+  await page.getByTestId('export').waitFor({ state: 'detached' })
 })
 
 it('says that an export has more than a canceled search, and finishes it on another screen', async () => {

@@ -1,0 +1,58 @@
+import { findDeletion, findVersion, hides } from '../../common/deletions.js'
+import { reasonOf } from '../../common/errors.js'
+import { internalsOf } from '../../common/internals.js'
+import { findLatest } from '../../common/keys.js'
+import type { WalBase } from '../../common/types/log.js'
+import { firstStored } from '../admin/stored-entries.js'
+
+/** What the later entries of its key have done to an entry. */
+export interface Standing {
+  index: number
+  replacedBy?: number | undefined
+  isDeleted?: boolean
+  /** Why that is unknown. */
+  error?: string
+}
+
+/** One damaged entry must not hide the answer for the others. */
+export async function readStandings(reader: WalBase<unknown>, indexes: readonly number[]): Promise<Standing[]> {
+  const standings: Standing[] = []
+  for (const index of indexes)
+    standings.push(await standingOf(reader, index).catch(cause => ({ index, error: reasonOf(cause) })))
+  return standings
+}
+
+/** A correction replaces the previous version of its key, so only the next one needs to be read. */
+async function standingOf(reader: WalBase<unknown>, index: number): Promise<Standing> {
+  const { log } = internalsOf(reader)!
+  const { key, version, firstVersion } = (await firstStored(log, { from: index, to: index })) ?? {}
+  if (key === undefined) return { index }
+  const { keyIndex, firstIndex, committedIndex: lastIndex } = log
+  const [next, deletion] = await keyIndex.query(
+    () =>
+      [
+        findVersion(keyIndex, key, { firstIndex: index + 1, lastIndex }, 0),
+        findDeletion(keyIndex, key, { firstIndex, lastIndex }),
+      ] as const,
+  )
+  const successor = next === undefined ? undefined : await firstStored(log, { from: next, to: next })
+  const isDeleted = firstVersion === undefined && hides(deletion, index, version!)
+  return { index, replacedBy: successor?.replacesIndex === index ? next : undefined, isDeleted }
+}
+
+/** The live versions of a key, and whether an earlier one is still stored. The newest of those is the last to be erased. */
+export async function keyVersions(reader: WalBase<unknown>, key: string) {
+  const { first, last } = await reader.versions(key)
+  const { log } = internalsOf(reader)!
+  const { keyIndex, firstIndex, committedIndex: lastIndex } = log
+  const { index } = await keyIndex.query(() => {
+    const oldestShown = findVersion(keyIndex, key, { firstIndex, lastIndex }, Math.min(first, last)) ?? firstIndex
+    return findLatest(keyIndex, key, { firstIndex, lastIndex: oldestShown - 1 })
+  })
+  return {
+    key,
+    first,
+    last,
+    hasEarlier: index > 0 && (await firstStored(log, { from: index, to: index })) !== undefined,
+  }
+}
