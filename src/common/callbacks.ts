@@ -61,11 +61,7 @@ export function adviceFor(kind: WorkKind, advice: Record<WorkKind, string>): str
 
 /** The TypeError for a result that a callback must not return. */
 export function refusedResult(message: string): TypeError {
-  return asRefusedResult(wrongType(message))
-}
-
-export function asRefusedResult<E extends Error>(error: E): E {
-  return Object.defineProperty(error, IS_REFUSED_RESULT, { value: true })
+  return Object.defineProperty(wrongType(message), IS_REFUSED_RESULT, { value: true })
 }
 
 /**

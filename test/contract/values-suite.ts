@@ -2,7 +2,7 @@ import type { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { describe, expect, test } from 'vitest'
 import { z } from 'zod'
-import { bytes, type Encoding, json, type Wal } from '../../src/index.js'
+import { aggregates, bytes, type Encoding, json, type Wal } from '../../src/index.js'
 import type { FixtureFactory } from '../helpers/log-fixture.js'
 
 export function valuesSuite(createFixture: FixtureFactory): void {
@@ -32,6 +32,27 @@ export function valuesSuite(createFixture: FixtureFactory): void {
       )
       expect((await wal.replay().toArray())[0]!.data[0]).toBe(0)
     })
+  })
+
+  test('every reader gets the default that an older entry lacks', async () => {
+    const fixture = createFixture()
+    const first = z.object({ id: z.string(), revision: z.int() })
+    const before = await fixture.openAs(json({ schema: first }))
+    const rows = [1, 2].map(revision => ({ id: 'k', revision }))
+    await pipeline(rows, before.writable({ uniqueBy: row => row.id, newestBy: row => row.revision }))
+    await before.close()
+
+    const wal = await fixture.openAs(json({ schema: first.extend({ fee: z.int().default(5) }) }))
+    const correction = await wal.get(2)
+    const entries = [
+      correction,
+      correction.replaces!,
+      (await wal.tail({ from: 1 }).next()).value!,
+      (await wal.replay({ key: 'k', reverse: true }).toArray())[0]!,
+      await new Promise<typeof correction>(resolve => void wal.consumer('c').run(([entry]) => resolve(entry!))),
+    ]
+    const { state } = await aggregates(wal, { initial: () => 0, evolve: (sum, { fee }) => sum + fee }).load('k')
+    expect([...entries.map(({ data }) => data.fee), state]).toEqual([5, 5, 5, 5, 5, 5])
   })
 
   describe('await using', () => {

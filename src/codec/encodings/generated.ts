@@ -3,7 +3,17 @@
 import { systemClock } from '../../util/clock.js'
 import { aligned } from './aligned.js'
 import { waitForClock } from './conversion.js'
-import { attempt, copyOf, differences, FAILED, isSameAt, type Path, valueAt, withValues } from './json-tree.js'
+import {
+  attempt,
+  copyOf,
+  differences,
+  FAILED,
+  isContainer,
+  isSameAt,
+  type Path,
+  valueAt,
+  withValues,
+} from './json-tree.js'
 import { rejectedPaths } from './schema-issues.js'
 
 /**
@@ -98,6 +108,15 @@ function convertedFields(source: unknown, sent: unknown): unknown[] {
     const value = valueAt(source, path)
     return [path, typeof value, Boolean(value)]
   })
+}
+
+/**
+ * Whether a default that two runs agree on may still be generated, because it has the current time. A clock that is cut to
+ * days can also give another date, such as an expiry. A stand-in such as '1970-01-01' or '9999-12-31' comes from no clock.
+ */
+export function mayBeFromClock(value: unknown): boolean {
+  if (isContainer(value)) return Object.values(value).some(mayBeFromClock)
+  return isTimeOf(systemClock.now(), value) || (typeof value === 'string' && /^20[2-9]\d-\d\d\b/.test(value))
 }
 
 const SECOND_MS = 1000

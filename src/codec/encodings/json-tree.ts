@@ -54,7 +54,7 @@ function fieldOf(value: unknown, key: string | number): unknown {
 }
 
 /** Modifies and returns `root`, unless the path is empty. Undefined deletes the field. The parent must be a container. */
-export function setAt(root: unknown, path: Path, value: unknown): unknown {
+function setAt(root: unknown, path: Path, value: unknown): unknown {
   const key = path.at(-1)
   if (key === undefined) return value
   const parent = valueAt(root, path.slice(0, -1)) as Container

@@ -82,6 +82,8 @@ function withDigits(from: AnyEncoding, to: AnyEncoding, stored: Buffer, value: u
   }
 
   if (sharesSchema(from, to)) return new VerbatimLine(Buffer.from(stored), true, value).hasPassed(input.validate)
+  // The destination's schema must see what is copied, which lacks the defaults of the source's.
+  if (input.validate !== undefined && lineInputOf(from)?.schema !== undefined) value = parseStored(stored)
   if (input.validate !== undefined && repeatsName(stored.toString(), value)) {
     return new Uncopyable(
       "repeats a name within an object, and the destination's schema would see only its last value. To copy it as it is, open the destination without the schema.",
@@ -90,12 +92,18 @@ function withDigits(from: AnyEncoding, to: AnyEncoding, stored: Buffer, value: u
   return new VerbatimLine(Buffer.from(stored), true, value)
 }
 
+/** Only a deletion can be empty. */
+function parseStored(stored: Buffer): unknown {
+  return JSON.parse(stored.toString() || 'null')
+}
+
 /** Entries are compared as decoded where that is possible, because only one of the logs may have an upcast. */
 export function decodingForComparison(from: AnyEncoding, to: AnyEncoding): Decoding {
   if (jsonOutputOf(from)?.hasUpcast !== false || lineInputOf(to)?.as !== 'json') return {}
   return {
     decode(stored, index, entry) {
-      const value = decodeData(from, stored, index, entry)
+      decodeData(from, stored, index, entry) // Throws if the entry is invalid.
+      const value = parseStored(stored)
       const canEncode = findUnreadableNumber(stored.toString('latin1'), true) === undefined
       return canEncode ? value : new VerbatimLine(Buffer.from(stored), true, value)
     },

@@ -1,0 +1,135 @@
+/* Finds the fields that a schema promises in a value, by the JSON Schema of its output. The schema itself does not run. */
+
+import { isObject } from '../../util/plain-object.js'
+import { valueAt } from './json-tree.js'
+
+/** The keywords that matter here. What a transform returns is unknown, so its node has no `type`. */
+export interface SchemaNode {
+  $ref?: string
+  type?: string | string[]
+  const?: unknown
+  enum?: unknown[]
+  default?: unknown
+  required?: string[]
+  properties?: Record<string, SchemaNode>
+  additionalProperties?: SchemaNode | boolean
+  prefixItems?: SchemaNode[]
+  items?: SchemaNode | boolean
+  allOf?: SchemaNode[]
+  anyOf?: SchemaNode[]
+  oneOf?: SchemaNode[]
+}
+
+type Parent = Record<string, unknown>
+export type OnField<Field> = (parent: Parent, field: Field) => void
+export type Walk<Field> = (value: unknown, onField: OnField<Field>) => void
+
+/**
+ * Returns a function that calls `onField` for each field that `select` has accepted, whether the value has it or not.
+ * It visits only the paths to those. `select` gets each form of the field: its node, and the members of a union.
+ */
+export function createWalk<Field>(
+  root: SchemaNode,
+  select: (key: string, forms: SchemaNode[], isRequired: boolean) => Field | undefined,
+): Walk<Field> | undefined {
+  const walks = new Map<SchemaNode, Walk<Field> | undefined>()
+  let hasSelected = false
+
+  function formsOf(node: SchemaNode, forms: SchemaNode[] = []): SchemaNode[] {
+    if (forms.includes(node)) return forms
+    forms.push(node)
+    const path = node.$ref?.split('/').map(part => part.replaceAll('~1', '/').replaceAll('~0', '~'))
+    const members = path ? [valueAt(root, path.slice(1)) ?? {}] : (node.oneOf ?? node.anyOf ?? [])
+    for (const member of members) formsOf(member, forms)
+    return forms
+  }
+
+  function walkOf(node: SchemaNode | boolean | undefined): Walk<Field> | undefined {
+    if (typeof node !== 'object') return undefined
+    if (walks.has(node)) return walks.get(node)
+    // A recursive schema refers to a walk that is not complete yet.
+    walks.set(node, (value, onField) => walk?.(value, onField))
+    const branches = formsOf(node).filter(mayBeContainer)
+    const walk = branches.length === 1 ? containerWalk(branches[0]!) : unionWalk(branches, branches.map(containerWalk))
+    walks.set(node, walk)
+    return walk
+  }
+
+  function containerWalk(node: SchemaNode): Walk<Field> | undefined {
+    const { properties = {}, required = [], prefixItems = [], additionalProperties, allOf = [] } = node
+    const fields = [...new Set([...Object.keys(properties), ...required])].flatMap(
+      key => select(key, formsOf(Object(properties[key] ?? additionalProperties)), required.includes(key)) ?? [],
+    )
+    const children = Object.entries({ ...properties, ...(prefixItems as object) })
+      .map(([key, child]) => ({ key, walk: walkOf(child) }))
+      .filter(child => child.walk !== undefined)
+    const parts = allOf.flatMap(part => walkOf(part) ?? [])
+    const [item, other] = [walkOf(node.items), walkOf(additionalProperties)]
+    hasSelected ||= fields.length > 0
+    if (fields.length + children.length + parts.length === 0 && !item && !other) return undefined
+
+    return (value, onField) => {
+      if (!isObject(value) || !isOfType(node, value)) return
+      for (const { key, walk } of children) walk!(value[key], onField)
+      for (const field of fields) onField(value, field)
+      for (const part of parts) part(value, onField)
+      if (item && Array.isArray(value)) for (let i = prefixItems.length; i < value.length; i++) item(value[i], onField)
+      if (other) for (const key in value) if (!Object.hasOwn(properties, key)) other(value[key], onField)
+    }
+  }
+
+  const walk = walkOf(root)
+  return hasSelected ? walk : undefined
+}
+
+/** Whether the form describes a value itself, instead of naming other forms. */
+export function isLeaf({ $ref, oneOf, anyOf }: SchemaNode): boolean {
+  return ($ref ?? oneOf ?? anyOf) === undefined
+}
+
+function mayBeContainer(node: SchemaNode): boolean {
+  return isLeaf(node) && [node.type ?? 'object'].flat().some(type => type === 'object' || type === 'array')
+}
+
+function isOfType({ type }: SchemaNode, value: object): boolean {
+  return typeof type !== 'string' || (type === 'array') === Array.isArray(value)
+}
+
+/** Enters a branch only if it is the only one that fits. So an entry never gets the fields of another kind of event. */
+function unionWalk<Field>(nodes: SchemaNode[], walks: (Walk<Field> | undefined)[]): Walk<Field> | undefined {
+  if (walks.every(walk => walk === undefined)) return undefined
+  const branches = nodes.map((node, i) => ({ node, walk: walks[i] }))
+
+  // A field such as `type` saves the test of each branch.
+  const isTag = (key: string) =>
+    new Set(nodes.map(node => node.properties?.[key]?.const)).add(undefined).size > nodes.length
+  const tag = Object.keys(nodes[0]!.properties ?? {}).find(isTag)
+  const tagged = new Map(tag === undefined ? [] : branches.map(one => [one.node.properties![tag]!.const, one.walk]))
+
+  return (value, onField) => {
+    if (!isObject(value)) return
+    if (tag !== undefined && value[tag] !== undefined) return tagged.get(value[tag])?.(value, onField)
+    let fitting = branches.filter(({ node }) => isOfType(node, value) && hasTags(node, value))
+    if (fitting.length > 1) fitting = fitting.filter(({ node }) => hasRequired(node, value))
+    if (fitting.length > 1) fitting = fitting.filter(({ node }) => allowsNames(node, value))
+    if (fitting.length === 1) fitting[0]!.walk?.(value, onField)
+  }
+}
+
+function hasTags({ properties }: SchemaNode, value: Parent): boolean {
+  for (const key in properties) {
+    const { const: only, enum: listed = only === undefined ? undefined : [only] } = properties[key]!
+    if (value[key] !== undefined && listed?.includes(value[key]) === false) return false
+  }
+  return true
+}
+
+function hasRequired({ required = [], properties }: SchemaNode, value: Parent): boolean {
+  // A transform may have returned undefined.
+  const mayLack = (node: SchemaNode = {}) => 'default' in node || node.type === undefined
+  return required.every(key => value[key] !== undefined || mayLack(properties?.[key]))
+}
+
+function allowsNames({ properties = {}, additionalProperties }: SchemaNode, value: Parent): boolean {
+  return additionalProperties !== false || Object.keys(value).every(key => key in properties)
+}

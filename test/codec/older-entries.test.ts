@@ -1,0 +1,108 @@
+import { randomUUID } from 'node:crypto'
+import { type } from 'arktype'
+import { expect, test } from 'vitest'
+import { z } from 'zod'
+import * as mini from 'zod/mini'
+import { decodeData } from '../../src/codec/encodings/encoding.js'
+import { decodeState } from '../../src/codec/encodings/state.js'
+import { copyWal } from '../../src/extensions/admin/index.js'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
+import { json, openWal } from '../../src/index.js'
+
+const O = z.object
+const n = z.number()
+const fee = n.default(5000)
+const Fee = O({ fee })
+const FEE = { fee: 5000 }
+const event = (name: string, shape: object) => O({ type: z.literal(name), ...shape })
+const events = z.discriminatedUnion('type', [event('a', {}), event('b', { fee })])
+const Tree: z.ZodType = O({ fee, children: z.array(z.lazy(() => Tree)) })
+const constant = (value: unknown) => O({ a: z.any().default(value) })
+const generated = (make: () => unknown) => O({ a: z.any().default(make), fee })
+/** What toStandardJsonSchema() makes of a Valibot schema. The second default has yet to be converted. */
+const properties = { fee: { type: 'number', default: 5000 }, text: { type: 'number', default: '5' } }
+const jsonSchema = { output: () => ({ type: 'object', properties, required: [] }) }
+const ofValibot = { '~standard': { version: 1, vendor: 'valibot', validate: () => ({}), jsonSchema } }
+
+const bytesOf = (stored: unknown) => Buffer.from(JSON.stringify(stored))
+const read = (options: object, stored: unknown) => decodeData(json<unknown>(options), bytesOf(stored), 1)
+
+// A row without a result is read as it is stored.
+test.each<[string, object, unknown, unknown?]>([
+  ['a nested object', O({ a: Fee.nullable(), b: Fee.optional() }), { a: {} }, { a: FEE }],
+  ['a list', z.array(Fee), [{}, { fee: 1 }], [FEE, { fee: 1 }]],
+  ['a tuple', z.tuple([O({})], Fee), [{}, {}], [{}, FEE]],
+  ['a record', z.record(z.string(), Fee), { a: {} }, { a: FEE }],
+  ['a record with fixed names', z.record(z.enum(['fee']), fee), {}, FEE],
+  ['a catchall', O({ a: O({}) }).catchall(Fee), { a: {}, b: {} }, { a: {}, b: FEE }],
+  ['an intersection', Fee.and(z.record(z.string(), n)), {}, FEE],
+  ['a recursive schema', Tree, { children: [{ children: [] }] }, { ...FEE, children: [{ ...FEE, children: [] }] }],
+  ['a named or nullable field', O({ a: fee.meta({ id: 'a/b' }), b: fee.nullable() }), {}, { a: 5000, b: 5000 }],
+  ['a conversion', O({ fee: z.string().transform(Number).default(5000) }), {}, FEE],
+  ['a stored null', O({ fee: fee.nullable() }), { fee: null }],
+  ['a tagged union', events, { type: 'b' }, { type: 'b', ...FEE }],
+  ['another kind of event', z.array(events), [{ type: 'a' }, { type: 'unknown' }]],
+  ['a union without tags', z.union([O({ a: n }), O({ b: n, fee })]), { b: 1 }, { b: 1, ...FEE }],
+  ['a union of versions', z.union([O({ a: n, b: n, fee }), O({ a: n })]), { a: 1, b: 1 }, { a: 1, b: 1, ...FEE }],
+  ['an ambiguous union', z.union([O({ a: n }), O({ a: n, fee })]), { a: 1 }],
+  ['a retired value', O({ a: z.enum(['new']), fee }).nullable(), { a: 'old' }, { a: 'old', ...FEE }],
+  ['a required field', O({ a: n }), {}],
+  ['an annotation', O({ a: n.optional().meta({ default: 1 }) }), {}],
+  ['constants', constant([null, false, '1970-01-01', 2e9]), {}, { a: [null, false, '1970-01-01', 2e9] }],
+  ['a generated id', generated(() => ({ id: randomUUID() })), {}, FEE],
+  ['an expiry', generated(() => Date.now() + 9000), {}, FEE],
+  ['a date', generated(() => new Date(Date.now() + 9e8).toJSON().slice(0, 10)), {}, FEE],
+  ['the day as a number', generated(() => new Date().setUTCHours(0, 0, 0, 0)), {}, FEE],
+  ['a Date', O({ a: z.date().default(new Date(0)) }), {}],
+  ['Zod Mini', mini.toJSONSchema(mini.object({ fee: mini._default(mini.number(), 5000) })), {}, FEE],
+  ['Valibot', ofValibot, {}, FEE],
+  ['ArkType, which lists no defaults', type({ fee: 'number = 5000' }), {}],
+])('reads an older entry with its constant defaults: %s', (_, schema, stored, expected = stored) => {
+  expect(read({ schema }, stored)).toEqual(expected)
+  expect(read({ schema, upcast: (value: unknown) => value }, stored)).toEqual(expected)
+})
+
+type Stored = { old?: unknown; list: { fee?: number }[] }
+function removeFee(stored: Stored): Stored {
+  delete stored.list[0]!.fee
+  return stored
+}
+
+test.each<[string, (stored: Stored) => unknown, object, object]>([
+  ['derives the value', ({ old }) => ({ list: [{ fee: old }] }), { old: 1 }, { list: [{ fee: 1 }] }],
+  ['renames the parent', ({ old }) => ({ list: old }), { old: [{}] }, { list: [FEE] }],
+  [
+    'reorders a list',
+    ({ list }) => ({ list: list.reverse() }),
+    { list: [{}, { fee: 1 }] },
+    { list: [{ fee: 1 }, FEE] },
+  ],
+  ['removes the field', removeFee, { list: [{ fee: 1 }] }, { list: [{}] }],
+  ['freezes its result', () => ({ list: [Object.freeze({})] }), {}, { list: [{}] }],
+])('applies defaults after an upcast that %s', (_, upcast, stored, expected) => {
+  expect(read({ schema: O({ list: z.array(Fee) }), upcast, validateOnRead: true }, stored)).toEqual(expected)
+})
+
+test('gives each entry its own copy of a default, and a state none', () => {
+  const encoding = json({ schema: O({ a: O({ tags: z.array(n) }).default({ tags: [] }) }) })
+  decodeData(encoding, bytesOf({}), 1).a.tags.push(1)
+  expect(decodeData(encoding, bytesOf({}), 2)).toEqual({ a: { tags: [] } })
+  expect(decodeState(encoding, bytesOf({}), { index: 1, timestamp: 0 })).toEqual({})
+})
+
+test('copyWal() validates and resumes by what is stored after the source has gained a default', async () => {
+  const fileSystem = new SimulatedFileSystem()
+  const open = (directory: string, schema?: z.ZodType) => openWal(directory, { encoding: json({ schema }), fileSystem })
+  await using copy = await open('/copy')
+  const before = await open('/log')
+  await before.append({})
+  await copyWal(before, copy)
+  await before.close()
+
+  await using wal = await open('/log', Fee)
+  await wal.append({})
+  await copyWal(wal, copy)
+  expect((await copy.replay().toArray()).map(({ data }) => data)).toEqual([{}, FEE])
+  await using strict = await open('/strict', O({ fee: n }))
+  await expect(copyWal(wal, strict)).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY' })
+})
