@@ -12,6 +12,7 @@ import { onAbort } from '../../util/abort.js'
 import { types } from '../../util/builtins.js'
 import { systemClock } from '../../util/clock.js'
 import { TurnBudget } from '../../util/turn-budget.js'
+import { NanCheck } from './nan-check.js'
 import type { ScanLogOptions } from './options.js'
 
 /** How long the fold runs before it yields. With a number of entries instead, even a cheap view would fall behind an import. */
@@ -31,6 +32,8 @@ export interface StateAt<State> {
    * `deletes: 'earlier'`. It starts at 0, because a save keeps nothing older than the snapshot that its run has loaded.
    */
   readonly erasureIndex: number
+  /** A save must ask it first. */
+  readonly nanCheck: NanCheck | undefined
 }
 
 /** Applies the entries after a snapshot to its state. Once a call has rejected, that state is unusable. */
@@ -41,6 +44,7 @@ export class Fold<T, State> {
   readonly #options: ScanLogOptions<T, State>
   readonly #signal: AbortSignal
   readonly #cursor: LogCursor<T>
+  readonly #nanCheck: NanCheck | undefined
   readonly #budget = new TurnBudget(systemClock, TURN_BUDGET_MS)
   /** Far cheaper to read than the signal. */
   #isAborted = false
@@ -60,7 +64,7 @@ export class Fold<T, State> {
   /** `start` must be in the log's history. An abort of `signal` closes the cursor. */
   constructor(
     wal: WalBase<T>,
-    options: ScanLogOptions<T, State>,
+    options: ScanLogOptions<T, State> & { readonly isReplica: boolean },
     start: { state: State; index: number },
     signal: AbortSignal,
   ) {
@@ -82,6 +86,7 @@ export class Fold<T, State> {
       this.#isAborted = true
       this.#cursor.close(reason)
     })
+    this.#nanCheck = options.isReplica ? undefined : NanCheck.of(this.#log, start.state)
     this.#options = options
     this.#signal = signal
     this.#state = start.state
@@ -98,6 +103,7 @@ export class Fold<T, State> {
       index: this.#appliedIndex,
       deletionIndex: this.#deletionIndex,
       erasureIndex: this.#erasureIndex,
+      nanCheck: this.#nanCheck,
     }
   }
 
@@ -129,8 +135,11 @@ export class Fold<T, State> {
     // A failure can lower `committedIndex` to less than what was applied.
     if (failure !== undefined) throw failure
 
+    const from = this.#appliedIndex + 1
     while (this.#appliedIndex < goal && (await this.waitForEntries())) await this.#applyUpTo(goal)
     this.#endBatch() // Its last entry may be erased.
+    const checking = this.#nanCheck?.afterEntries(from, this.#appliedIndex, () => this.#state)
+    if (checking) await checking
     return this.latest!
   }
 
@@ -146,7 +155,7 @@ export class Fold<T, State> {
       if (this.#isAborted) this.#signal.throwIfAborted()
       this.#isInBatch = true
       this.evolvingIndex = entry.index
-      this.#state = applyEntry(this.#options, this.#state, entry, this.#log)
+      this.#state = applyEntry(this.#options, this.#state, entry, this.#log, this.#nanCheck)
       if (entry.firstVersion !== undefined) this.#erasureIndex = entry.index
       if (isDeletion(entry)) this.#deletionIndex = entry.index
       this.evolvingIndex = undefined
@@ -176,16 +185,21 @@ export function applyEntry<T, State>(
   state: State,
   entry: Entry<T>,
   log: { readonly firstIndex: number },
+  nanCheck?: NanCheck,
 ): State {
   const { index, key, firstVersion } = entry
   if (entry.replacesIndex !== undefined) {
     assertCanUndo({ call: 'scanLog()', hasUndo: undo !== undefined, from, firstIndex: log.firstIndex }, entry)
     const old = entry.replaces!
+    nanCheck?.see(old.data, index)
     state = checkedState('undo', state, undo!(state, old.data, old), index)
   }
   const mustDelete = firstVersion !== undefined && onDelete !== undefined
   const kept = mustDelete ? checkedState('onDelete', state, onDelete(state, key!, entry), index) : state
-  if (!isDeletion(entry)) return checkedState('evolve', kept, evolve(kept, entry.data, entry), index)
+  if (!isDeletion(entry)) {
+    nanCheck?.see(entry.data, index)
+    return checkedState('evolve', kept, evolve(kept, entry.data, entry), index)
+  }
   if (mustDelete) return kept
   const message = `Entry ${index} deletes a key, so scanLog() needs the option 'onDelete'. Remove the key's data from the state there. If the state has none, pass "onDelete: state => state".`
   throw new WalError('WAL_UNSUPPORTED', message, { index })

@@ -171,7 +171,8 @@ export class ViewStorage<T, State> {
     this.#logged = undefined
   }
 
-  #writeAndPrune({ state, index, erasureIndex }: StateAt<State>) {
+  #writeAndPrune({ state, index, erasureIndex, nanCheck }: StateAt<State>) {
+    nanCheck?.beforeSave(state)
     const wal = this.#wal
     const { snapshots } = this.#view
     this.#saved = undefined

@@ -1,6 +1,8 @@
 // A view is added, changed, rolled back and retired by code alone, on a log that has deleted its first entries.
+import { pipeline } from 'node:stream/promises'
 import { firstValueFrom } from 'rxjs'
 import { beforeEach, describe, expect, test, vi } from 'vitest'
+import { z } from 'zod'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal, json, openWal, snapshotStore, structured, type Wal, type WalFollower } from '../../../src/index.js'
 import { deleteView, type ScanLogOptions, scanLog } from '../../../src/rxjs.js'
@@ -304,5 +306,73 @@ describe('on a follower with a directory', () => {
     await snapshotStore('/views/sum', { fileSystem, revision: 1 }).save(follower, 2, 0)
     expect(await deployFollower(1)).toBe(100)
     await expect(deleteView(follower, 'sum')).rejects.toThrow('needs the writer')
+  })
+})
+
+describe('a view whose entries lack a required field', () => {
+  type Row = { id?: string; qty?: number; lots?: number }
+  type Totals = Map<string, { sum: number; mean: number }>
+  const schema = z.object({ qty: z.number() })
+  const { logger } = fakeLogger()
+  const openRows = () => openWal('/rows', { encoding: json<Row>(), fileSystem })
+  const follow = (options: object) => followWal('/rows', { encoding: json<Row>(options), fileSystem, logger })
+  /** The mean starts as NaN and then becomes a number, so the count of NaNs does not rise. */
+  const volume = (wal: WalFollower<Row>, sizeOf = (row: Row) => row.qty!) => {
+    const add = (sign: number) => (totals: Totals, row: Row) =>
+      totals.set('all', { sum: totals.get('all')!.sum + sign * sizeOf(row), mean: 0 })
+    const initial = (): Totals => new Map([['all', { sum: 0, mean: Number.NaN }]])
+    return scanLog(wal, 'volume', { initial, evolve: add(1), undo: add(-1), directory: '/view' })
+  }
+  const sumOfRows = async (options: object, sizeOf?: (row: Row) => number) => {
+    await using follower = await follow(options)
+    return (await firstValueFrom(volume(follower, sizeOf))).get('all')!.sum
+  }
+  const SPOILED = { code: 'WAL_INVALID_ENTRY', index: 2, message: expect.stringContaining("'qty'") }
+  const renaming = { schema: z.object({ lots: z.number() }), upcast: (row: Row) => ({ lots: row.lots ?? row.qty }) }
+
+  test.each([{ schema }, { schema, upcast: (row: Row) => row }])('stops in a replay, and heals', async options => {
+    await using wal = await openRows()
+    await wal.appendBatch([{ qty: 5 }, { lots: 7 }])
+    await expect(sumOfRows(options)).rejects.toMatchObject(SPOILED)
+    expect(await sumOfRows(renaming, row => row.lots!)).toBe(12)
+  })
+
+  test('stops while it follows, before a subscriber gets NaN', async () => {
+    await using wal = await openRows()
+    await wal.append({ qty: 5 })
+    await using follower = await follow({ schema })
+    const sums: number[] = []
+    const running = volume(follower).forEach(totals => void sums.push(totals.get('all')!.sum))
+    await vi.waitUntil(() => sums.length > 0)
+    await Promise.all([expect(running).rejects.toMatchObject(SPOILED), wal.append({ lots: 7 })])
+    expect([sums, await sumOfRows(renaming, row => row.lots!)]).toEqual([[5], 12])
+  })
+
+  test('stops at a correction whose old record lacks the field', async () => {
+    await using wal = await openRows()
+    const store = (row: Row) => pipeline([row], wal.writable({ uniqueBy: () => 'a', newestBy: ({ qty }) => qty }))
+    await store({ lots: 7 })
+    await sumOfRows(renaming, row => row.lots!)
+    await store({ qty: 5 })
+    await expect(sumOfRows({ schema })).rejects.toMatchObject({ ...SPOILED, index: 1 })
+  })
+
+  test.each<[string, object, Row, boolean]>([
+    ['does not save NaN that comes after such an entry', { schema }, {}, false],
+    ['saves NaN if no entry lacks one', { schema }, { qty: 1 }, true],
+    ['saves NaN if an upcast has removed the field', { schema, upcast: () => ({}) }, { qty: 1 }, true],
+  ])('%s when it stops', async (_, options, row, isSaved) => {
+    await using wal = await openRows()
+    const follower = await follow(options)
+    const evolve = (_: number, __: Row, { index }: { index: number }) => (index === 1 ? 1 : Number.NaN)
+    const states: number[] = []
+    scanLog(follower, 'mean', { initial: () => 0, evolve, directory: '/view' }).subscribe(state => states.push(state))
+    for (const count of [1, 2]) {
+      await vi.waitUntil(() => states.length === count)
+      await wal.append(row)
+    }
+    await vi.waitUntil(() => states.length === 3)
+    await follower.close()
+    expect((await snapshotStore('/view/mean', { fileSystem }).load(wal))!.index).toBe(isSaved ? 2 : 0)
   })
 })
