@@ -52,7 +52,8 @@ export interface ScanLogOptions<T, State> {
   /**
    * Change it when `initial` or `evolve` changes, and never use one again.
    *
-   * Without a migration, the view is then rebuilt if the log has every entry, and refused otherwise.
+   * Without a migration, the view is then rebuilt if the log has every entry, and refused otherwise. Rebuild a view that has
+   * `undo`, because after a migration, that would take back what the old `evolve` has never added.
    */
   revision?: number | string | undefined
   /**
