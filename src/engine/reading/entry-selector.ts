@@ -19,6 +19,7 @@ interface SelectorConfig<T>
   extends Pick<CursorOptions<T>, 'filter' | 'filterMetadata' | 'keyPrefix' | 'copy' | 'withErased'> {
   /** Undefined if payloads are delivered as they are. */
   decode: Decoder<T> | undefined
+  exposesPayloads?: boolean
 }
 
 /** Filters and decodes stored entries. Every cursor delivers through it, so it alone decides which are skipped. */
@@ -27,6 +28,8 @@ export class EntrySelector<T> {
   readonly isPassThrough: boolean
   /** Whether a reader or a custom decoder can see the memory of the stored entries, which then must not be reused. */
   readonly exposesStoredBytes: boolean
+  /** Whether the reader or its filter gets the stored bytes themselves, and so needs a copy of those that are in a cache. */
+  readonly exposesPayloads: boolean
   /** Whether `select()` accepts entries whose data is already a string. */
   readonly takesTexts: boolean
   /** Whether `select()` turns references into finished lines. No user code then sees an entry. */
@@ -39,6 +42,7 @@ export class EntrySelector<T> {
     this.#isFiltered = (config.filter ?? config.filterMetadata ?? config.keyPrefix) !== undefined
     this.isPassThrough = !this.#isFiltered && config.decode === undefined && !config.copy
     this.exposesStoredBytes = config.withErased === true || !(config.copy || config.decode?.leavesInput)
+    this.exposesPayloads = config.exposesPayloads === true
     // Strings share memory between entries, and are wasted on entries that are skipped undecoded.
     this.takesTexts = config.decode?.fromText !== undefined && !config.copy && config.filterMetadata === undefined
     this.findsRuns = config.decode?.findRuns !== undefined && !config.copy && !this.#isFiltered
@@ -88,15 +92,11 @@ export class EntrySelector<T> {
 
 /** The selector that a cursor's options ask for. */
 export function createSelector<T>(encoding: Encoding<never, T>, options: CursorOptions<T>): EntrySelector<T> {
-  const { filter, filterMetadata, keyPrefix, copy, raw, withErased } = options
-  const decode = raw ? undefined : decoderFor(encoding, options)
-  return new EntrySelector({ filter, filterMetadata, keyPrefix, copy, decode, withErased } as SelectorConfig<T>)
-}
-
-/** Whether the reader or its filter gets the stored bytes themselves, and so needs a copy of those that are in a cache. */
-export function exposesPayloads<T>(encoding: Encoding<never, T>, options: CursorOptions<T>): boolean {
-  const { copy, readOnly } = options
-  return !copy && !readOnly && createDecoder(encoding) === undefined
+  const decode = options.raw ? undefined : decoderFor(encoding, options)
+  const exposesPayloads = !options.copy && !options.readOnly && createDecoder(encoding) === undefined
+  const { filter, filterMetadata, keyPrefix, copy, withErased } = options
+  const config = { filter, filterMetadata, keyPrefix, copy, decode, withErased, exposesPayloads }
+  return new EntrySelector(config as SelectorConfig<T>)
 }
 
 function decoderFor<T>(encoding: Encoding<never, T>, options: CursorOptions<T>): Decoder<unknown> | undefined {

@@ -5,7 +5,7 @@ import type { Entry } from '../../common/types/entries.js'
 import type { Chunk } from '../../common/types/reading.js'
 import { asChunk } from './as-chunk.js'
 import { BaseCursor, type CursorLog, type Step } from './base-cursor.js'
-import { createSelector, exposesPayloads } from './entry-selector.js'
+import { createSelector } from './entry-selector.js'
 import type { KeyFeed } from './key-feed.js'
 import { unsharePayloads } from './own-data.js'
 
@@ -40,7 +40,6 @@ const MAX_MERGED_LOADS = 4096
 export class IndexedCursor<T> extends BaseCursor<T> {
   readonly #source: EntrySource
   readonly #selector = createSelector(this.log.encoding, this.options)
-  readonly #exposesPayloads = exposesPayloads(this.log.encoding, this.options)
   #loaded: LoadedEntries | undefined
 
   constructor(log: CursorLog<T>, source: EntrySource, options: CursorOptions<T>, feed?: KeyFeed) {
@@ -124,7 +123,8 @@ export class IndexedCursor<T> extends BaseCursor<T> {
     if (!fits) return asChunk([], from, from - 1)
 
     const stored = readRange(loaded, from, end)
-    const { entries, count } = this.select(this.#selector, this.#exposesPayloads ? unsharePayloads(stored) : stored)
+    if (this.#selector.exposesPayloads) unsharePayloads(stored)
+    const { entries, count } = this.select(this.#selector, stored)
     const to = from + count - 1
     this.chunkBytes = bytesIn(loaded, from, to)
     const { onBatchEnd } = this.options

@@ -18,6 +18,7 @@ import {
   startSegmentScan,
 } from '../../segments/reading/scan.js'
 import { skipEntries } from './offset-tables.js'
+import type { ReadPlan } from './read-plan.js'
 import type { ReadSide } from './read-side.js'
 import type { EntryBlock, ScanPosition } from './tail-cache.js'
 import { WindowReader } from './window-reader.js'
@@ -32,13 +33,6 @@ export interface ReadRequest {
   segment: Segment
   index: number
   lastIndex: number
-}
-
-interface BlockSourceOptions {
-  windowBytes: number
-  targetBytes: number
-  /** Whether a block is valid only until the next one is requested. */
-  reusesBuffers: boolean
 }
 
 /** Start of a run: consecutive entries that are verified one by one, beginning in the middle of a commit. */
@@ -69,9 +63,7 @@ interface WindowScan extends ReadRequest {
 export class BlockSource {
   readonly #side: ReadSide
   readonly #reader: WindowReader
-  /** Maximum read size, unless a single entry or batch is larger. */
-  readonly #windowBytes: number
-  readonly #targetBytes: number
+  readonly #plan: ReadPlan
   #nextBytes: number
   #segment: Segment | undefined
   /** Where reading continues in `#segment`. At most one of `#scan` and `#run` is set. */
@@ -85,12 +77,11 @@ export class BlockSource {
   #generation = 0
   #isClosed = false
 
-  constructor(side: ReadSide, { windowBytes, targetBytes, reusesBuffers }: BlockSourceOptions) {
+  constructor(side: ReadSide, plan: ReadPlan) {
     this.#side = side
-    this.#reader = new WindowReader(side, reusesBuffers)
-    this.#windowBytes = windowBytes
-    this.#targetBytes = targetBytes
-    this.#nextBytes = Math.min(sizes.firstWindowBytes, targetBytes)
+    this.#reader = new WindowReader(side, plan.reusesBuffers)
+    this.#plan = plan
+    this.#nextBytes = Math.min(sizes.firstWindowBytes, plan.targetBytes)
   }
 
   /**
@@ -153,8 +144,8 @@ export class BlockSource {
     if (this.#scan === undefined || this.#scan === this.#intact?.scan) return
     const { offset, index } = this.#scan
     const segment = this.#segment!
-    const bytes = lastIndex < segment.lastIndex ? estimateBytes(segment, lastIndex - index + 1) : this.#windowBytes
-    this.#reader.readAhead(segment, offset, Math.min(bytes, this.#windowBytes))
+    const bytes = lastIndex < segment.lastIndex ? estimateBytes(segment, lastIndex - index + 1) : this.#plan.windowBytes
+    this.#reader.readAhead(segment, offset, Math.min(bytes, this.#plan.windowBytes))
   }
 
   /** Releases the current window. */
@@ -242,10 +233,10 @@ export class BlockSource {
       if (
         stop === 'more' &&
         countInCompleteBatches(found) === 0 &&
-        bytes < this.#windowBytes &&
+        bytes < this.#plan.windowBytes &&
         length < bound - start.offset
       ) {
-        bytes = Math.max(run.position + run.need, Math.min(bytes * GROWTH, this.#windowBytes))
+        bytes = Math.max(run.position + run.need, Math.min(bytes * GROWTH, this.#plan.windowBytes))
         continue
       }
       if (stop === 'more' && found.count === 0) {
@@ -353,7 +344,7 @@ export class BlockSource {
         return { window, found, firstIndex: current.firstIndex, endPosition: scan.offset - window.start }
       if (current.found.count > 0) {
         // The window ends inside its first batch. Retry with a larger one to deliver the batch as one chunk.
-        bytes = Math.min(Math.max(bytes * GROWTH, length), this.#windowBytes)
+        bytes = Math.min(Math.max(bytes * GROWTH, length), this.#plan.windowBytes)
         Object.assign(scan, before)
       } else if (stop.kind === 'more') bytes = grow(bytes, stop.need, window.length < requestedBytes, segment)
       bound = limit
@@ -380,7 +371,7 @@ export class BlockSource {
 
   #needsLargerWindow(scan: ScanState, bytes: number, { found, lastIndex }: WindowScan): boolean {
     const hasCompleteBatch = scan.remaining === 0 || scan.index > lastIndex || countInCompleteBatches(found) > 0
-    return !hasCompleteBatch && bytes < this.#windowBytes
+    return !hasCompleteBatch && bytes < this.#plan.windowBytes
   }
 
   /** Guards against an endless loop: a read that found no entry must advance or increase the read size. */
@@ -405,7 +396,7 @@ export class BlockSource {
 
   #nextReadSize(): number {
     const bytes = this.#nextBytes
-    this.#nextBytes = Math.min(bytes * GROWTH, this.#targetBytes)
+    this.#nextBytes = Math.min(bytes * GROWTH, this.#plan.targetBytes)
     return this.#reader.grant(bytes)
   }
 }

@@ -8,7 +8,7 @@ import type { Entry } from '../../common/types/entries.js'
 import type { Chunk } from '../../common/types/reading.js'
 import { asChunk } from '../../engine/reading/as-chunk.js'
 import { BaseCursor, type CursorLog, type Step } from '../../engine/reading/base-cursor.js'
-import { createSelector, exposesPayloads } from '../../engine/reading/entry-selector.js'
+import { createSelector } from '../../engine/reading/entry-selector.js'
 import type { KeyFeed } from '../../engine/reading/key-feed.js'
 import { unsharePayloads } from '../../engine/reading/own-data.js'
 import { findGap, findSegment } from '../../segments/model/segment.js'
@@ -18,6 +18,7 @@ import type { ErasureCheck } from './erasure-check.js'
 import { unreadable } from './errors.js'
 import type { FileKeyIndex } from './key-index.js'
 import { PrefixLookup, type PrefixMatches } from './prefix-lookup.js'
+import { planRead, type ReadPlan } from './read-plan.js'
 import type { ReadSide } from './read-side.js'
 import { bytesBetween, endWithin, type SliceRange, sliceOf } from './slices.js'
 import { type EntryBlock, lastIndexOf } from './tail-cache.js'
@@ -38,21 +39,16 @@ interface CursorHelpers {
 
 /** Forward cursor over a file log. It reads segment files while it lags and the tail cache once it has caught up. */
 export class FileCursor<T> extends BaseCursor<T> {
+  readonly plan: ReadPlan
   readonly #side: ReadSide
   readonly #leaveLiveCursors: (() => void) | undefined
   readonly #source: BlockSource
   readonly #selector = createSelector(this.log.encoding, this.options)
-  readonly #exposesPayloads = exposesPayloads(this.log.encoding, this.options)
   readonly #keyPrefix = this.options.keyPrefix === undefined ? undefined : Buffer.from(this.options.keyPrefix)
   readonly #erasureCheck: ErasureCheck | undefined
   /** Set for a follower's tail. */
   readonly #tailFiller: TailFiller | undefined
   #lookup: PrefixLookup | undefined
-  /**
-   * A tail that sets `chunkMaxBytes` gets a backlog in chunks of about that size. Small chunks use less memory, but
-   * they would limit how fast it catches up if each call has a fixed cost, as behind a rate limit.
-   */
-  readonly #fillsChunks = this.options.mergeCommits !== undefined && this.options.chunkMaxBytes !== undefined
   #matches: PrefixMatches | undefined
   #block: EntryBlock | undefined
   /** The last index of `#block` that belongs to the log. Truncated entries remain in the file and may follow it. */
@@ -76,18 +72,10 @@ export class FileCursor<T> extends BaseCursor<T> {
     this.#erasureCheck = erasureCheck
     this.#tailFiller = options.live ? tailFiller : undefined
     this.#side = side
-    // A window must hold the largest batch that fits in a chunk, plus its commit header.
-    const chunkBytes = options.chunkMaxBytes ?? (options.live ? sizes.windowBytes : 0)
-    const windowBytes = Math.max(sizes.windowBytes, chunkBytes + side.state.format.commitPrefixBytes)
-    const liveBytes = Math.max(sizes.liveWindowBytes, this.#fillsChunks ? chunkBytes : 0)
-    const targetBytes = options.live ? Math.min(liveBytes, windowBytes) : windowBytes
-    // An idle tail should hold no buffer.
-    const reusesBuffers = !options.live && !this.#selector.exposesStoredBytes
-    this.#source = new BlockSource(side, { windowBytes, targetBytes, reusesBuffers })
+    this.plan = planRead(options, this.#selector, side.state.format)
+    this.#source = new BlockSource(side, this.plan)
     if (options.live) this.#leaveLiveCursors = side.liveCursors.add(this)
-    const { live, withErased, onBatchEnd, chunkMaxBytes, chunkMaxEntries } = options
-    const needsScan = live || withErased || (onBatchEnd ?? chunkMaxBytes ?? chunkMaxEntries) !== undefined
-    if (this.#keyPrefix && keyIndex && !needsScan) this.#lookup = new PrefixLookup(side, keyIndex, this.#keyPrefix)
+    if (this.plan.source === 'prefix' && keyIndex) this.#lookup = new PrefixLookup(side, keyIndex, this.#keyPrefix!)
   }
 
   protected override watch(): () => void {
@@ -160,11 +148,9 @@ export class FileCursor<T> extends BaseCursor<T> {
     return chunk
   }
 
-  /** Each tail copies its payloads out of the cache, so many tails get smaller chunks, which bounds their total memory. */
   #targetBytes(block: EntryBlock): number {
-    if (this.#fillsChunks) return Infinity
-    const isCopyingTail = this.options.live && this.options.buffer && this.#exposesPayloads && block.isShared
-    if (!isCopyingTail) return sizes.targetChunkBytes
+    if (this.plan.chunks === 'filled') return Infinity
+    if (this.plan.chunks === 'usual' || !block.isShared) return sizes.targetChunkBytes
     return Math.min(sizes.targetChunkBytes, Math.ceil(ALL_TAILS_CHUNK_BYTES / this.#side.liveCursors.size))
   }
 
@@ -201,30 +187,19 @@ export class FileCursor<T> extends BaseCursor<T> {
   #buildChunk(block: EntryBlock, range: SliceRange): Chunk<T> {
     const slice = sliceOf(block, range)
     const { firstIndex } = slice
-    if (this.#keyPrefix !== undefined) {
-      const stored = this.#materialize(block, slice)
+    const stored = this.#materialize(block, slice)
+    if (this.#keyPrefix !== undefined)
       return this.#chunkOfMatches({ stored, lastIndex: block.firstIndex + slice.to - 1 }, firstIndex)
-    }
-    const { format } = this.#side.state
-    const wantsTexts = this.#selector.takesTexts && !this.#selector.findsRuns && !this.options.withProducers
-    const texts = wantsTexts ? format.materializeTexts?.(block.window, block.found, slice) : undefined
-    const { entries, count } = this.select(this.#selector, texts ?? this.#materialize(block, slice))
+    const { entries, count } = this.select(this.#selector, stored)
     return asChunk(entries, firstIndex, firstIndex + count - 1)
   }
 
-  /** Takes the cheapest form of the stored bytes that serves this reader. It may omit those without the key prefix. */
+  /** It may omit the entries without the key prefix. Data is a string only if the selector takes texts. */
   #materialize({ window, found, isShared }: EntryBlock, slice: EntrySlice): Entry<Buffer>[] {
     const { format } = this.#side.state
-    const { takesRefs, withProducers } = this.options
-    const prefix = this.#keyPrefix
-    const needsCopies = isShared && this.#exposesPayloads
-    const wantsRefs = !needsCopies && (this.#selector.isPassThrough ? takesRefs : this.#selector.findsRuns)
-    let stored: Entry<Buffer>[] | undefined
-    if (prefix !== undefined) stored = format.materializeByPrefix?.(window, found, slice, prefix)
-    else if (!withProducers)
-      stored = (wantsRefs ? format.materializeRefs : format.materializeForReaders)?.call(format, window, found, slice)
-    stored ??= format.materialize(window, found, slice)
-    return needsCopies ? unsharePayloads(stored) : stored
+    const method = format[isShared ? this.plan.cachedForm : this.plan.form] ?? format.materialize
+    const stored = method.call(format, window, found, slice, this.#keyPrefix!) as Entry<Buffer>[]
+    return isShared && this.#selector.exposesPayloads ? unsharePayloads(stored) : stored
   }
 
   #chunkOfMatches({ stored, lastIndex }: PrefixMatches, firstIndex: number): Chunk<T> {
