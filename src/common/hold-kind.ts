@@ -3,6 +3,7 @@
  * of reader needs only a row here. docs/guides/retention.md shows the table to users.
  */
 import { builtin } from '../util/builtins.js'
+import type { ConsumerInfo } from './types/consumers.js'
 
 /** What deletes entries. The forced ones are `keepHeld: false` and `trim --force`. */
 export type Deleter =
@@ -25,7 +26,7 @@ interface HoldRule {
   /** Names the reader in `WalError.heldBy`. */
   label(name: string): string
   /** Sentences that say how to release the entries. */
-  step(name: string): string
+  step(name: string, isRunning?: boolean): string
   /** How to remove the hold for good. The message of a full log omits it, because shortening could drop its condition. */
   readonly retire?: string
 }
@@ -41,7 +42,7 @@ const RULES = {
   consumer: {
     stops: UNFORCED,
     label: name => `consumer '${name}'`,
-    step: () => 'Get the reader running.',
+    step: (_, isRunning) => (isRunning ? 'The reader is running, so find out why it lags.' : 'Get the reader running.'),
     retire:
       'Only if a reader that is named here will never run again, remove it from retention.holdForConsumers, and then pass its name to deleteConsumer().',
   },
@@ -50,8 +51,8 @@ const RULES = {
     stops: [...UNFORCED, 'forcedTruncation', 'forcedTrim'],
     checkpoint: VIEW_PREFIX,
     label: name => `view '${name.slice(VIEW_PREFIX.length)}'`,
-    step: () =>
-      `Call subscribe() on the view of scanLog(), so that it saves. If it is running, look for "snapshot postponed" in the logger's output.`,
+    step: (_, isRunning) =>
+      `${isRunning ? 'The view is running, so' : 'If the view of scanLog() has no subscriber, call subscribe() on it, so that it saves. Otherwise,'} look for "snapshot postponed" in the logger's output.`,
   },
   /** A scanLog() view on a follower of files. */
   'follower-view': {
@@ -59,7 +60,7 @@ const RULES = {
     mark: 'view',
     label: name => `view '${viewOfMark(name)}' of a follower (hold '${name}')`,
     step: name =>
-      `Run that view, so that it saves. Only if its directory is gone or retired, call deleteView(wal, '${viewOfMark(name)}'), or delete the consumer '${name}'.`,
+      `Run that view, so that it saves. Only if its directory is gone or retired, call deleteConsumer('${name}'), or run "walrus-wal consumers delete <log> ${name}".`,
   },
   /** The checkpoint that the writer's shipper leaves behind. */
   shipper: {
@@ -123,14 +124,10 @@ export function holdKind(name: string): HoldKind {
 }
 
 /** The kind for reports and advice. A projection holds entries like a consumer, but an operator must treat it as a view. */
-export function reportedKind({
-  name,
-  isProjection,
-}: {
-  name: string
-  isProjection?: true | undefined
-}): 'consumer' | 'view' | 'shipper' {
-  const kind = isProjection ? 'view' : holdKind(name)
+export function reportedKind(
+  row: Pick<ConsumerInfo, 'name' | 'isProjection' | 'holdKind'>,
+): 'consumer' | 'view' | 'shipper' {
+  const kind = row.isProjection || row.holdKind ? 'view' : holdKind(row.name)
   return kind === 'view' || kind === 'shipper' ? kind : 'consumer'
 }
 

@@ -138,8 +138,6 @@ export interface ViewHold {
   retryLoad(): void
   /** A follower's hold begins with each start. This never advances it. */
   startAt?(position: string): Promise<void>
-  /** Whether a follower's mark ends soon. A save renews it. */
-  readonly needsRenewal?: boolean
   move(position: string): Promise<void>
   /** Restarts the stall timer. */
   recordProgress(): void

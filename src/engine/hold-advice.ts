@@ -6,7 +6,7 @@ import { retiringAdvice } from '../common/view-advice.js'
 
 const FULL_LOG_RUNBOOK = 'walrus-wal/docs/operations/runbook.md#the-log-has-reached-maxbytes'
 
-type NamedHold = Pick<Hold, 'name' | 'kind' | 'lacksCheckpoint'>
+type NamedHold = Pick<Hold, 'name' | 'kind' | 'lacksCheckpoint' | 'isRunning'>
 
 /** A hold, or something else that keeps entries, such as a backup. */
 export interface Obstacle {
@@ -41,10 +41,10 @@ function withoutStandIns<H extends NamedHold>(holds: readonly H[]): H[] {
   return holds.filter(({ name, lacksCheckpoint }) => !(lacksCheckpoint && views.has(name)))
 }
 
-function obstacleOf({ name, kind, lacksCheckpoint }: NamedHold): Obstacle {
+function obstacleOf({ name, kind, lacksCheckpoint, isRunning }: NamedHold): Obstacle {
   const { label, step } = HOLD_RULES[kind]
   const unstarted = `'${name}' has no checkpoint. If it is a view of scanLog(), call subscribe() on it. Remove a retired reader from retention.holdForConsumers. `
-  return { label: label(name), step: (lacksCheckpoint ? unstarted : '') + step(name) }
+  return { label: label(name), step: (lacksCheckpoint && !isRunning ? unstarted : '') + step(name, isRunning) }
 }
 
 /** Each label and each step appears once. */
@@ -54,13 +54,21 @@ function summarize(holds: readonly NamedHold[], others: readonly Obstacle[] = []
   return { heldBy, names: heldBy.join(' and '), steps: [...new Set(obstacles.map(({ step }) => step))].join(' ') }
 }
 
-/** The lowest hold comes first. */
+/** One report for each reader that needs an entry. The lowest hold comes first. */
 export function reportHolds(holds: readonly Hold[]): HoldReport[] {
-  const reports = withoutStandIns(holds).map(hold => {
-    const { name, kind } = hold
-    return { name, kind, from: hold.neededFrom, pausesLog: stops(kind, 'limit'), ...obstacleOf(hold) }
-  })
-  return reports.sort((a, b) => a.from - b.from)
+  const needing = withoutStandIns(holds).filter(hold => hold.neededFrom < Infinity)
+  const byLabel = new Map<string, HoldReport>()
+  for (const hold of needing.sort((a, b) => a.neededFrom - b.neededFrom)) {
+    const { name, kind, neededFrom: from } = hold
+    const report = { name, kind, from, pausesLog: stops(kind, 'limit'), ...obstacleOf(hold) }
+    if (!byLabel.has(report.label)) byLabel.set(report.label, report)
+  }
+  return [...byLabel.values()]
+}
+
+export function delayAdvice(hold: Hold): string {
+  const { label, step } = obstacleOf(hold)
+  return `Retention is waiting for the ${label}, which holds the entries from ${hold.neededFrom}. ${step}`
 }
 
 export function describeHolds(holds: readonly NamedHold[], others: readonly Obstacle[] = []): BlockingHolds {

@@ -63,9 +63,9 @@ export class Holds implements HoldList {
     return this.#isMarkedEventStore || hasFact(this.#config.log, IS_EVENT_STORE)
   }
 
-  /** Whether the last refresh has found a saved state that has no checkpoint. */
-  get hasSavedStates(): boolean {
-    return this.#config.stored.list().some(hold => hold.listedAs !== undefined)
+  /** As of the last refresh. */
+  get savedStates(): Hold[] {
+    return this.#config.stored.list().filter(hold => hold.stateName !== undefined)
   }
 
   markEventStore(): void {
@@ -94,7 +94,7 @@ export class Holds implements HoldList {
       return holdOf(reader, checkpoint)
     })
     // A listed name holds every entry only until its state has been saved.
-    const saved = new Set(Array.from(others, hold => hold.listedAs))
+    const saved = new Set(Array.from(others, hold => hold.stateName))
     return [...own, ...this.#stopping(deleter, others)].filter(hold => !(hold.lacksCheckpoint && saved.has(hold.name)))
   }
 
@@ -131,8 +131,8 @@ export class Holds implements HoldList {
   }
 
   /** Brings list() up to date with the holds that other processes have stored. */
-  refresh(): Promise<void> {
-    return this.#config.stored.refresh()
+  async refresh(): Promise<void> {
+    if (!this.refreshSync()) await this.#config.stored.refresh()
   }
 
   /** Returns whether list() is now up to date without refresh(). */
@@ -152,7 +152,7 @@ export class Holds implements HoldList {
 
   /** Where `keepHeld: true` stops. Callers truncate up to the result, so it rests only on durable checkpoints. */
   async confirmLowest(liveIndex?: number): Promise<LowestHold | undefined> {
-    if (!this.refreshSync()) await this.refresh()
+    if (!this.refreshSync()) await this.#config.stored.refresh()
     let lowest: LowestHold | undefined
     for (const { name, kind, heldFrom: from } of this.list('keepHeld', liveIndex)) {
       if (from < (lowest?.from ?? Infinity)) lowest = { name, kind, from }
@@ -171,12 +171,12 @@ export class Holds implements HoldList {
    * Gives the readers that are `behind` a moment to catch up, unless one of them is known not to run. Handlers and other
    * processes take real time, whichever clock the log has.
    */
-  async waitForRunning(behind: () => Hold[], patienceMs?: number): Promise<void> {
+  async waitForRunning(behind: () => Hold[]): Promise<void> {
     const startedAt = systemClock.monotonic()
     for (let delayMs = 1; ; delayMs = Math.min(2 * delayMs, MAX_POLL_MS)) {
       const holds = behind()
       if (holds.length === 0 || !holds.every(hold => hold.isRemote || hold.isRunning)) return
-      if (systemClock.monotonic() - startedAt >= (patienceMs ?? minimum(holds.map(patienceFor)))) return
+      if (systemClock.monotonic() - startedAt >= minimum(holds.map(patienceFor))) return
       await pauseOrAbort(systemClock, delayMs)
       if (holds.some(hold => hold.isRemote)) await this.refresh()
     }

@@ -2,8 +2,11 @@ import type { Hold } from '../common/backend/holds.js'
 import { HOLD_RULES, viewOfHold } from '../common/hold-kind.js'
 import { isListed, type ResolvedRetention } from '../common/options.js'
 import type { Logger } from '../common/types/opening.js'
+import type { Problem } from '../common/types/reports.js'
 import type { Clock } from '../util/clock.js'
 import type { EventPublisher } from './event-publisher.js'
+import { delayAdvice } from './hold-advice.js'
+import type { Holds } from './holds.js'
 
 /** A hold counts as advancing for this long after it has moved. A paused log looks at it at least every 5 s. */
 const ADVANCING_MS = 10_000
@@ -18,6 +21,8 @@ export class RetentionReports {
   readonly #options: ResolvedRetention | undefined
   /** The names of the holds whose last report was no warning. */
   readonly #unwarned = new Set<string>()
+  /** The saved states that the last pass has found to hold too much. */
+  #stalled: Hold[] = []
   #neededFrom = Infinity
   #advancedAt = -Infinity
   #behindSince: number | undefined
@@ -43,6 +48,7 @@ export class RetentionReports {
   observeHolds(neededFrom: number, isBehind: boolean): void {
     if (neededFrom > this.#neededFrom) this.#advancedAt = this.#clock.monotonic()
     this.#neededFrom = neededFrom
+    this.#stalled = []
     if (isBehind) this.#behindSince ??= this.#clock.monotonic()
     else this.#behindSince = undefined
   }
@@ -62,6 +68,7 @@ export class RetentionReports {
    * neither drops entries nor fills the disk.
    */
   held(hold: Hold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
+    this.#noteIfStalled(hold)
     this.#logHeld(hold, heldBytes, maxBytes, onlyPauses)
     this.#publisher.publishEvent('held', { consumer: hold.name, heldBytes, maxBytes })
     hold.reader?.onHeld?.({ heldBytes, maxBytes })
@@ -69,12 +76,26 @@ export class RetentionReports {
 
   /** For a hold that has not grown. Warns once if its last report was routine, and it has stalled since. */
   stillHeld(hold: Hold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
+    this.#noteIfStalled(hold)
     if (this.#unwarned.has(hold.name) && !this.#isRoutine(hold)) this.#logHeld(hold, heldBytes, maxBytes, onlyPauses)
+  }
+
+  #noteIfStalled(hold: Hold): void {
+    if (hold.stateName && this.#options?.whenFull === 'pause' && !this.#isRoutine(hold)) this.#stalled.push(hold)
+  }
+
+  /** A saved state has no stall timer, so health() reports it by what it holds. */
+  problems(holds: Holds): Problem[] {
+    if (this.#stalled.length === 0) return []
+    holds.refreshSync()
+    const current = new Map(holds.savedStates.map(hold => [hold.name, hold.neededFrom]))
+    const unmoved = this.#stalled.filter(({ name, neededFrom }) => current.get(name) === neededFrom)
+    return unmoved.map(hold => ({ kind: 'hold', name: hold.name, message: delayAdvice(hold) }))
   }
 
   /** A consumer that is neither running nor listed is probably retired, so it gets no time for its first advance. */
   isExpected(hold: Hold): boolean {
-    return hold.isRunning || isListed(this.#options, hold.listedAs ?? viewOfHold(hold.name) ?? hold.name)
+    return hold.isRunning || isListed(this.#options, hold.stateName ?? viewOfHold(hold.name) ?? hold.name)
   }
 
   #isRoutine(hold: Hold): boolean {
@@ -82,9 +103,11 @@ export class RetentionReports {
   }
 
   #logHeld(hold: Hold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
-    const [logger, fields] = [this.#logger, { ...this.#logFields, consumer: hold.name, heldBytes, maxBytes }]
+    const logger = this.#logger
+    // Without a logger, `error` is what a process warning shows.
+    const advice = hold.stateName && { error: delayAdvice(hold) }
+    const fields = { ...this.#logFields, consumer: hold.name, heldBytes, maxBytes, ...advice }
     if (hold.kind === 'shipper') {
-      // Without a logger, `error` is what a process warning shows.
       const error = `Entries are held by stopped shipper '${hold.name}'. Those entries are not archived. ${HOLD_RULES.shipper.step(hold.name)}`
       logger.warn({ ...fields, error }, 'retention is delayed by a stopped shipper')
       return
@@ -94,7 +117,8 @@ export class RetentionReports {
     const isQuiet = this.#isRoutine(hold) && (onlyPauses || !isLarge)
     if (isQuiet) this.#unwarned.add(hold.name)
     else this.#unwarned.delete(hold.name)
-    if (isLarge)
+    if (advice) logger[isQuiet ? 'debug' : 'warn'](fields, 'retention is delayed by a saved state')
+    else if (isLarge)
       logger[isQuiet ? 'debug' : 'warn'](fields, 'a lagging consumer holds half of the available space or more')
     else logger[isQuiet ? 'info' : 'warn'](fields, 'retention is delayed by a lagging consumer')
   }

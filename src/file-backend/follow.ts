@@ -37,6 +37,7 @@ import {
   toPermanentError,
 } from '../segments/follower/durable-state.js'
 import { CONSUMERS_NAME, MANIFEST_NAME } from '../segments/model/name.js'
+import { inspectSavedStates } from '../segments/snapshots/saved-states.js'
 import { type Clock, pauseOrAbort, systemClock } from '../util/clock.js'
 import { FollowLog } from './following/follower.js'
 
@@ -115,7 +116,10 @@ export async function follow(
         readCheckpoints: () => openWriterCheckpoints(fs, path),
         openStarts: async () =>
           openWriterCheckpoints(await withAccessOf(privilegedIfReal(fs), `${path}/${MANIFEST_NAME}`), path),
-        describeWriters: () => inspectConsumers(fs, `${path}/${CONSUMERS_NAME}`, created),
+        describeOthers: () => [
+          ...inspectConsumers(fs, `${path}/${CONSUMERS_NAME}`, created),
+          ...inspectSavedStates(fs, path, created, clock.now()),
+        ],
         storeIn: own => new OwnDirectory(fs, own),
       })
       return {

@@ -36,6 +36,7 @@ import { verifyOpened } from '../integrity/verify-open-log.js'
 import { readWriterReport } from '../segments/follower/writer-info.js'
 import { CONSUMERS_NAME, MANIFEST_NAME } from '../segments/model/name.js'
 import { type Opened, openStore } from '../segments/recovery/open-store.js'
+import { inspectSavedStates } from '../segments/snapshots/saved-states.js'
 import { viewDirectory } from '../segments/snapshots/snapshot-folder.js'
 import { takeLock } from '../segments/writing/lock.js'
 import { Reserve } from '../segments/writing/reserve.js'
@@ -230,6 +231,7 @@ async function createWal(
         confirmOwnership: () => store.ownership.assert(),
         retention: options.retention,
         hasView: async view => (await fs.stat(viewDirectory(store.directory, view))) !== undefined,
+        describeOthers: () => inspectSavedStates(fs, store.directory, log, clock.now()),
         storeIn: own => new OwnDirectory(fs, own),
       })
       log.publisher.publish('recovery', report)

@@ -27,12 +27,15 @@ export async function run([directory]: [string], options: Options, context: Cont
   if (options.compress) note('all sealed segments are compressed')
   if (heldBy.length === 0) return
 
-  const holding = holds.filter(({ name }) => heldBy.includes(HOLD_RULES.view.label(name)))
-  const views = viewsOfHolds(holding)
+  const forViews = holds.flatMap(({ name, holdKind }) => {
+    const { label, step } = HOLD_RULES[holdKind ?? 'view']
+    if (!heldBy.includes(label(name))) return []
+    return holdKind ? step(name) : viewsOfHolds([name]).map(viewAdviceForFiles)
+  })
   // --up-to would lower the totals of a view without an error.
   const advice =
-    views.length > 0
-      ? views.map(viewAdviceForFiles).join(' ')
+    forViews.length > 0
+      ? forViews.join(' ')
       : `Let it catch up, or delete it if it is obsolete. To erase entries that it will then never receive, pass --up-to ${wal.lastIndex}.`
   throw new UsageError(`later deletions are held by ${heldBy.join(' and ')}. ${advice}`)
 }

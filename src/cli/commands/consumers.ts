@@ -1,5 +1,5 @@
 import { WalError } from '../../common/errors.js'
-import { HOLD_RULES, viewHoldName, viewOfHold } from '../../common/hold-kind.js'
+import { viewHoldName, viewOfHold } from '../../common/hold-kind.js'
 import { viewAdvice, viewAdviceForFiles } from '../../common/view-advice.js'
 import { notAConsumer } from '../../consumers/arguments.js'
 import type { HoldReport } from '../../engine/hold-advice.js'
@@ -10,6 +10,7 @@ import {
   isolateFailure,
   previewSeek,
   type SeekEffect,
+  savedStateError,
   seekConsumer,
 } from '../../extensions/admin/consumer-changes.js'
 import {
@@ -60,6 +61,7 @@ export async function run(
 
   const consumer = findConsumer(known, name, stored)
   if (consumer.name !== name) throw notAConsumer(name)
+  if (consumer.holdKind === 'snapshot-store') throw savedStateError(name, consumer.holdKind)
   const view = viewOfHold(name)
   // The log refuses the same, but a dry run does not open it.
   if (view !== undefined && (verb !== 'delete' || (await stored.hasView(view))))
@@ -79,7 +81,7 @@ export async function run(
 async function otherHolds(stored: StoredLog, consumers: readonly { name: string }[]): Promise<HoldReport[]> {
   const known = new Set(consumers.map(({ name }) => viewOfHold(name) ?? name))
   const holds = (await stored.holds?.()) ?? []
-  return holds.filter(({ name, kind }) => (kind === 'consumer' || HOLD_RULES[kind].mark) && !known.has(name))
+  return holds.filter(({ name, kind }) => (kind === 'consumer' || kind === 'separate-shipper') && !known.has(name))
 }
 
 function otherHoldText({ name, kind, label, from }: HoldReport): string {
@@ -167,13 +169,13 @@ export async function consumerReports(stored: StoredLog, log: Inspection): Promi
 
 export function consumersText(consumers: readonly ConsumerReport[]): string {
   if (consumers.length === 0) return 'no consumers\n'
-  const rows = consumers.map(({ name, checkpointIndex, lagEntries, lagMs, heldBytes, state }) => [
+  const rows = consumers.map(({ name, checkpointIndex, lagEntries, lagMs, heldBytes, state, holdKind }) => [
     name,
     countText(checkpointIndex),
     countText(lagEntries),
     lagMs === undefined ? '-' : formatDuration(lagMs / 1000),
     bytesText(heldBytes),
-    state,
+    holdKind ?? state,
   ])
   const failures = consumers.filter(({ error }) => error !== undefined).flatMap(failureLines)
   const retrying = consumers

@@ -20,12 +20,16 @@ const STEPS: Record<Problem['kind'], Step> = {
   failed: ['Fix the storage. Only then restart the service.', 'the-log-has-failed'],
   paused: [FREE_SPACE, 'the-disk-is-full'],
   'disk-full': [FREE_SPACE, 'the-disk-is-full'],
-  'max-bytes': ['Release what holds the oldest entries, or raise maxBytes.', 'the-log-has-reached-maxbytes'],
+  'max-bytes': [
+    'Release what holds the oldest entries, or restart with a larger maxBytes.',
+    'the-log-has-reached-maxbytes',
+  ],
   corrupt: ['Run "walrus-wal verify", which changes nothing.', 'a-segment-is-corrupt'],
   consumer: [FIX_READER, 'a-consumer-has-stopped'],
   view: [FIX_READER, 'a-view-is-stuck'],
   'lost-view': ['Stop the service, copy what is left, and delete nothing.', 'recover-a-view'],
   shipper: [FIX_READER, 'the-archive-is-lagging'],
+  hold: ['Let that view or store save, before the log is full.', 'the-log-has-reached-maxbytes'],
   other: ["Read the result of health() in the service, or the service's logs.", 'symptoms'],
 }
 

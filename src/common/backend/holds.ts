@@ -1,5 +1,6 @@
 import type { Deleter, HoldKind } from '../hold-kind.js'
 import type { HeldInfo } from '../types/events.js'
+import type { Problem } from '../types/reports.js'
 
 /** How readers keep entries from being deleted. A writer has it even without the option `retention`. */
 export interface LogRetention {
@@ -7,6 +8,8 @@ export interface LogRetention {
   /** Protects a reader's unread entries. Returns a function that releases the hold. */
   hold(hold: RetentionHold): () => void
   holdAdvanced(): void
+  /** For health(). */
+  problems(): Problem[]
   /** Gives the holds that need an entry up to `index` a moment to store their progress. */
   settleHolds(index: number): Promise<void>
   /** JetStream only. Whether the last pass has kept entries for this reader that are beyond a limit, or fill half of the log. */
@@ -46,8 +49,8 @@ export interface Hold extends HoldIdentity {
   readonly isRunning?: boolean
   /** Set if another process moves the hold. Nothing tells whether that process is running. */
   readonly isRemote?: boolean
-  /** The name under which `retention.holdForConsumers` may list a saved state that has no checkpoint. */
-  readonly listedAs?: string
+  /** Set for a *saved state:* a follower's view or a snapshot store. `retention.holdForConsumers` may list this name. */
+  readonly stateName?: string
   /** Set if the reader is in this process. */
   readonly reader?: RetentionHold
 }

@@ -482,6 +482,11 @@ export interface ConsumerInfo {
   /** Set if its last reader was `project()` or a read model. The database has the position, and the checkpoint only follows it. */
   isProjection?: true
   /**
+   * Set if this is no consumer, but the hold of a follower's view or of a `snapshotStore()` in a file log.
+   * `checkpointIndex` is then where it has last saved, and `state` does not tell whether it is running.
+   */
+  holdKind?: 'follower-view' | 'snapshot-store'
+  /**
    * `'retrying'`: a call failed and is being retried. With `concurrency`, the state stays `'running'` if a call has
    * succeeded since the latest key began to fail, unless an entry without a key fails. `'stopped'`: the checkpoint is
    * unusable, or the last run failed and no reader has started since. Outside the consumer's process, any

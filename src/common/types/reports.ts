@@ -281,6 +281,7 @@ export interface Problem {
     | 'view'
     | 'lost-view'
     | 'shipper'
+    | 'hold'
     | 'other'
   /** The consumer or the archive. */
   name?: string | undefined

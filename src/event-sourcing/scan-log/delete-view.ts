@@ -1,14 +1,11 @@
-import { unmark } from '../../checkpoints/marks.js'
 import { logClosed } from '../../common/errors.js'
-import { viewHoldName, viewOfMark } from '../../common/hold-kind.js'
+import { viewHoldName } from '../../common/hold-kind.js'
 import { internalsOf, localLogRule } from '../../common/internals.js'
 import { defaultLogger } from '../../common/logger.js'
 import { isListed } from '../../common/options.js'
 import { isWorking } from '../../common/status.js'
 import type { WalBase } from '../../common/types/log.js'
 import { checkArgument, invalidOption } from '../../common/validate.js'
-import { withIoErrors } from '../../file-system/io-error.js'
-import { CONSUMERS_NAME } from '../../segments/model/name.js'
 import { viewDirectory } from '../../segments/snapshots/snapshot-folder.js'
 import { storeOfView } from '../snapshots/store.js'
 import { claimName, nameRule } from './options.js'
@@ -20,7 +17,7 @@ import { claimName, nameRule } from './options.js'
  * Call it after your calls of `scanLog()`, so that it can refuse a view that the program still has. For a later program,
  * the name counts as new. To retire a view of `readModel()` or `project()`, call `wal.deleteConsumer()` instead.
  *
- * It also ends the holds of the followers that have run this view. It does not reach their `directory`, backups or the archive.
+ * It does not reach a follower's view of that name, backups or the archive.
  *
  * @throws `WAL_INVALID_OPTION` on a follower, or if `retention.holdForConsumers` or a `scanLog()` still has the name.
  * `WAL_CLOSED`, `WAL_IO`, or the failure of the log.
@@ -41,11 +38,6 @@ export async function deleteView<T>(wal: WalBase<T>, name: string): Promise<void
   const clearing = storeOfView(viewDirectory(log.name, name), { fileSystem: guardedFileSystem }).clear(wal)
   consumers.viewShutdown.endAfter(clearing)
   await clearing
-  const marks = `${log.name}/${CONSUMERS_NAME}`
-  if (guardedFileSystem !== undefined)
-    await withIoErrors('removing from', marks, () =>
-      unmark(guardedFileSystem, marks, 'view', own => viewOfMark(own) === name),
-    )
   const hold = viewHoldName(name)
   const existing = consumers.ownInfos()
   if (existing.some(consumer => consumer.name === hold)) return consumers.deleteHold(hold)

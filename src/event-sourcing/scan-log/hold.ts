@@ -1,15 +1,8 @@
-import { markView, NOT_WRITABLE, viewMarkEnd } from '../../checkpoints/marks.js'
-import { viewHoldName, viewMarkName } from '../../common/hold-kind.js'
+import { viewHoldName } from '../../common/hold-kind.js'
 import { internalsOf, type ViewHold } from '../../common/internals.js'
-import { parsePosition } from '../../common/position.js'
 import type { WalBase } from '../../common/types/log.js'
-import { isNoSpace } from '../../file-system/errno.js'
-import { withAccessOf } from '../../file-system/file-mode.js'
-import { withIoErrors } from '../../file-system/io-error.js'
-import { makeDirectory } from '../../file-system/sync-parent.js'
-import { CONSUMERS_NAME, MANIFEST_NAME } from '../../segments/model/name.js'
-import { systemClock } from '../../util/clock.js'
 import type { View } from './options.js'
+import { ViewMark } from './view-mark.js'
 
 /** Returns what keeps the entries after a view's snapshot. */
 export function openHold<T, State>(wal: WalBase<T>, view: View<T, State>): ViewHold {
@@ -28,15 +21,14 @@ class FollowerHold<T, State> implements ViewHold {
   readonly name: string
   readonly #wal: WalBase<T>
   readonly #view: View<T, State>
-  /** Set by the first start. */
-  #markName = ''
-  #hasWarned = false
-  #markEnd = Infinity
+  /** Undefined on JetStream. */
+  readonly #mark: ViewMark | undefined
 
   constructor(wal: WalBase<T>, view: View<T, State>) {
     this.name = view.name
     this.#wal = wal
     this.#view = view
+    this.#mark = internalsOf(wal)!.log.spansHosts ? undefined : new ViewMark(wal, view.name, view.snapshots.directory)
   }
 
   get storedIndex(): number | undefined {
@@ -47,42 +39,16 @@ class FollowerHold<T, State> implements ViewHold {
     return hold?.checkpointIndex
   }
 
-  /** A deletion that has missed the mark takes only entries that the view then reads before its first save. */
   async startAt(position: string): Promise<void> {
-    const { hasMark, snapshots } = this.#view
-    if (!hasMark) return
-    const { log, fileSystem } = internalsOf(this.#wal)!
-    // Each release of a program may reach the directory through another link.
-    await withIoErrors('creating', snapshots.directory, async () => {
-      await makeDirectory(fileSystem!, snapshots.directory)
-      const path = await fileSystem!.realPath?.(snapshots.directory)
-      this.#markName = viewMarkName(this.name, path ?? snapshots.directory)
-    })
-    await this.#mark(position, false)
-    await log.follower!.reachWriter()
-  }
-
-  get needsRenewal(): boolean {
-    return this.#markEnd < viewMarkEnd(systemClock.now())
+    await (this.#view.hasMark ? this.#mark!.start(position) : this.#mark?.remove())
   }
 
   async move(position: string): Promise<void> {
-    await (this.#view.hasMark ? this.#mark(position, true) : this.#view.moveHold?.(position))
+    await (this.#view.hasMark ? this.#mark!.move(position) : this.#view.moveHold?.(position))
   }
 
-  #mark(position: string, replace: boolean): Promise<void> {
-    const { log, fileSystem, logger } = internalsOf(this.#wal)!
-    const directory = `${log.name}/${CONSUMERS_NAME}`
-    this.#markEnd = viewMarkEnd(systemClock.now())
-    const mark = { name: this.#markName, position: parsePosition(position)!, until: this.#markEnd, replace }
-    return withIoErrors('storing the hold of a view in', directory, async () => {
-      await markView(await withAccessOf(fileSystem!, `${log.name}/${MANIFEST_NAME}`), directory, mark).catch(cause => {
-        if (!NOT_WRITABLE.has(cause.code) && !isNoSpace(cause)) throw cause
-        const error = `This process may not write to ${directory}, so a deletion can end the view '${this.name}' for good. Make that directory writable, or pass hold: false`
-        if (!this.#hasWarned) logger?.warn({ log: log.name, view: this.name, error }, 'view holds no entries')
-        this.#hasWarned = true
-      })
-    })
+  setRunning(isRunning: boolean): void {
+    if (!isRunning) this.#mark?.stopRenewing()
   }
 
   recordProgress(): void {
@@ -93,6 +59,5 @@ class FollowerHold<T, State> implements ViewHold {
   retryLoad(): void {}
   watch(): void {}
   unwatch(): void {}
-  setRunning(): void {}
   async setFailure(): Promise<void> {}
 }

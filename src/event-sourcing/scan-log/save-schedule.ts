@@ -167,7 +167,7 @@ export class SaveSchedule<T, State> {
   #needsSave(index: number): boolean {
     if (this.#phase === 'starting' || this.#phase === 'stopped') return false
     // So an idle view saves once more, which removes erased data from its directory.
-    if (this.#phase === 'due') return !this.#storage.isSavedOnlyAt(index) || this.#storage.hold.needsRenewal === true
+    if (this.#phase === 'due') return !this.#storage.isSavedOnlyAt(index)
     if (this.#hasMuchToReplay(index)) return true
     const lacksSpace = this.#awaited !== undefined || this.#wal.status === 'paused' || this.#holdsOlderHalf()
     return lacksSpace && !this.#storage.isSavedAt(index)

@@ -3,7 +3,7 @@
 import { type RunFailure, summarizeError } from '../../checkpoints/status.js'
 import type { ConsumerPosition } from '../../common/backend/checkpoint-store.js'
 import { WalError } from '../../common/errors.js'
-import { viewOfHold } from '../../common/hold-kind.js'
+import { HOLD_RULES, type HoldKind, viewOfHold } from '../../common/hold-kind.js'
 import { internalsOf } from '../../common/internals.js'
 import type { ConsumerInfo } from '../../common/types/consumers.js'
 import type { WalBase } from '../../common/types/log.js'
@@ -29,7 +29,9 @@ export interface SeekEffect {
 }
 
 /** A view has its own position. Moving its checkpoint would skip nothing, and let retention delete what the view needs. */
-export function assertCanSeek({ name, isProjection }: Pick<ConsumerInfo, 'name' | 'isProjection'>): void {
+export function assertCanSeek(row: Pick<ConsumerInfo, 'name' | 'isProjection' | 'holdKind'>): void {
+  const { name, isProjection, holdKind } = row
+  if (holdKind !== undefined) throw savedStateError(name, holdKind)
   const view = viewOfHold(name)
   if (view !== undefined) throw new WalError('WAL_UNSUPPORTED', viewAdviceForFiles(view))
   if (isProjection)
@@ -37,6 +39,10 @@ export function assertCanSeek({ name, isProjection }: Pick<ConsumerInfo, 'name' 
       `'${name}' belongs to a projection, whose position is in its database, so a seek would skip nothing.`,
       STUCK_VIEW,
     )
+}
+
+export function savedStateError(name: string, kind: HoldKind): WalError {
+  return new WalError('WAL_UNSUPPORTED', `'${name}' is no consumer. ${HOLD_RULES[kind].step(name)}`)
 }
 
 /** Changes nothing, so `reader` can be a follower. Throws if the seek is refused. */
@@ -115,7 +121,8 @@ export interface Backlog {
 export async function backlogOf(reader: WalBase<unknown>, name: string): Promise<Backlog> {
   const { log, consumers } = internalsOf(reader)!
   const stored = (await consumers.storedPositions()).find(position => position.name === name)
-  const firstIndex = Math.max((stored?.index ?? 0) + 1, reader.firstIndex)
+  const savedState = consumers.infos().find(row => row.holdKind && row.name === name)
+  const firstIndex = Math.max((stored?.index ?? savedState?.checkpointIndex ?? 0) + 1, reader.firstIndex)
   const range = { firstIndex, lastIndex: reader.committedIndex }
 
   const hint = stored?.position?.hint

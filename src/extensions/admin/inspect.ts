@@ -23,6 +23,8 @@ import { openSegment } from '../../segments/reading/open-segment.js'
 import { scanSegment } from '../../segments/reading/scan.js'
 import { runWalk } from '../../segments/reading/window.js'
 import { chainSegments } from '../../segments/recovery/open-store.js'
+import { inspectSavedStates } from '../../segments/snapshots/saved-states.js'
+import { systemClock } from '../../util/clock.js'
 import { withClosing } from '../../util/promises.js'
 
 /** Result of `inspectWal`. */
@@ -107,7 +109,9 @@ async function inspect(fs: FileSystem, directory: string): Promise<WalInspection
   })
   const lastIndex = end?.lastIndex ?? firstIndex - 1
   const durableIndex = Math.min(lastIndex, Math.max(found?.durableIndex ?? 0, firstIndex - 1))
-  const consumers = inspectConsumers(fs, `${directory}/${CONSUMERS_NAME}`, { firstIndex, lastIndex, segments })
+  const log = { firstIndex, lastIndex, segments, epochs: manifest.epochs }
+  const consumers = inspectConsumers(fs, `${directory}/${CONSUMERS_NAME}`, log)
+  consumers.push(...inspectSavedStates(fs, directory, log, systemClock.now()))
   const inspection: WalInspection = {
     format: manifest.format,
     encoding: manifest.encoding,

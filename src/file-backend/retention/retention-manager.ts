@@ -2,7 +2,7 @@ import type { Hold, RetentionHold } from '../../common/backend/holds.js'
 import { reasonOf } from '../../common/errors.js'
 import type { ResolvedRetention } from '../../common/options.js'
 import type { Logger } from '../../common/types/opening.js'
-import type { WalStats } from '../../common/types/reports.js'
+import type { Problem, WalStats } from '../../common/types/reports.js'
 import { type BlockingHolds, describeHolds, type Obstacle } from '../../engine/hold-advice.js'
 import { HOLD_PATIENCE_MS, type Holds } from '../../engine/holds.js'
 import type { Segment } from '../../segments/model/segment.js'
@@ -56,7 +56,7 @@ export interface RetentionHost extends Omit<WarningsHost, 'sizeOf'> {
 
 /** The longest interval between two checks. Checks are needed because a hold can advance without notice. */
 const IDLE_MS = 5000
-/** The same for a paused log with a hold whose reader it cannot see. */
+/** The same while a paused log waits for a saved state, because nothing announces a save in another process. */
 const PAUSED_MS = 100
 const MIN_DELAY_MS = 10
 /**
@@ -78,7 +78,7 @@ function compressionHold(error: unknown): Obstacle {
  * Deletes old segments in the background: after each rotation, when a hold or pin is released, when a write lacks
  * space, and on a timer.
  *
- * A hold (a consumer or a shipper) blocks deletion, unless a write lacks space and `whenFull` is 'drop-oldest'. A pin
+ * A hold (see common/hold-kind.ts) blocks deletion, unless a write lacks space and `whenFull` is 'drop-oldest'. A pin
  * (a running backup) always blocks it. Each pass has these steps:
  *
  * 1. Select the oldest segments that exceed a limit, and warn about holds that retain them. Before the first deletion,
@@ -145,6 +145,10 @@ export class RetentionManager {
   /** Starts a pass if deletion is waiting for the holds. Otherwise the timer is soon enough. */
   holdAdvanced(): void {
     if (this.#options?.deleteConsumed || this.#shortage !== undefined) this.check()
+  }
+
+  problems(): Problem[] {
+    return this.#host.reports.problems(this.holds)
   }
 
   /** Retains all entries from index `from` until the returned function is called. */
@@ -223,10 +227,9 @@ export class RetentionManager {
       return false // The log has failed.
     }
     await this.#withPatience(this.#flushHolds())
-    if (this.#options?.whenFull === 'pause' && this.holds.hasSavedStates && oldest!.sealed)
-      await bestEffort(
-        this.holds.waitForRunning(() => this.holds.needing('limit', oldest!.lastIndex).filter(hold => hold.isRemote)),
-      )
+    // A follower's view cannot be told to save, but may be doing so.
+    const followers = () => this.#blockingStates().filter(hold => hold.isRemote)
+    if (followers().length > 0) await bestEffort(this.holds.waitForRunning(followers))
     const { promise, resolve } = deferred<void>()
     this.#requests.set(resolve, shortage)
     this.check()
@@ -316,6 +319,13 @@ export class RetentionManager {
 
   get #pinnedFrom(): number {
     return Math.min(...[...this.#pins].map(pin => pin.from))
+  }
+
+  #blockingStates(): Hold[] {
+    const { lastIndex } = this.#host.segments()[0]!
+    return this.#options?.whenFull === 'pause'
+      ? this.holds.savedStates.filter(hold => hold.neededFrom <= lastIndex)
+      : []
   }
 
   /** A failed checkpoint is reported to its consumer. */
@@ -553,7 +563,7 @@ export class RetentionManager {
   /** Schedules the next pass for when the oldest segment expires, at most `IDLE_MS` from now. */
   #sleep(): void {
     if (this.#options === undefined || this.#stopped) return
-    const idleMs = this.#shortage !== undefined && this.holds.hasSavedStates ? PAUSED_MS : IDLE_MS
+    const idleMs = this.#shortage !== undefined && this.#blockingStates().length > 0 ? PAUSED_MS : IDLE_MS
     const { maxAgeMs } = this.#options.limits
     const oldest = this.#host.segments()[0]
     const age = oldest?.sealed ? this.#ageReader()(oldest) : undefined

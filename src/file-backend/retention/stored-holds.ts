@@ -9,7 +9,7 @@ import type { Manifest } from '../../codec/metadata/manifest.js'
 import type { FileSystem } from '../../common/backend/file-system.js'
 import type { Hold } from '../../common/backend/holds.js'
 import type { SnapshotMetadata } from '../../common/backend/snapshot-medium.js'
-import { type Deleter, holdKind, viewHoldName } from '../../common/hold-kind.js'
+import { type Deleter, holdKind } from '../../common/hold-kind.js'
 import { firstUnprocessed } from '../../common/position.js'
 import { type HoldReport, reportHolds } from '../../engine/hold-advice.js'
 import { fixedHold, Holds, type StoredHolds } from '../../engine/holds.js'
@@ -22,7 +22,7 @@ import { CONSUMERS_NAME, SNAPSHOTS_NAME } from '../../segments/model/name.js'
 import { checkSnapshot } from '../../segments/snapshots/snapshot-file.js'
 import type { LogExtent } from '../../segments/snapshots/snapshot-fit.js'
 import { listSnapshots, listViews } from '../../segments/snapshots/snapshot-folder.js'
-import { StoreHolds } from '../../segments/snapshots/store-holds.js'
+import { StoreHolds, storesAmong } from '../../segments/snapshots/store-holds.js'
 import { type Clock, systemClock } from '../../util/clock.js'
 import { settled, withClosing } from '../../util/promises.js'
 
@@ -72,7 +72,7 @@ export class DirectoryHolds implements StoredHolds {
     )
   }
 
-  /** Most logs have no snapshot store, so their truncateBefore() need not wait for anything before it is queued. */
+  /** Most logs have no snapshot store, so neither their retention nor their truncateBefore() has to wait for anything. */
   refreshSync(): boolean {
     const { fs, directory } = this.#config
     try {
@@ -101,11 +101,6 @@ export class DirectoryHolds implements StoredHolds {
     const from = found.kind === 'ok' ? firstUnprocessed(found.position, log.epochs) : log.firstIndex
     return [fixedHold(name, holdKind(name), from)]
   }
-}
-
-/** The other folders belong to the views of scanLog(). */
-function storesAmong(folders: readonly string[], checkpoints: readonly string[]): string[] {
-  return folders.filter(name => !checkpoints.includes(viewHoldName(name)))
 }
 
 /** A file that cannot be read counts as damaged, which keeps more entries. Its save may not have synced its name. */

@@ -16,7 +16,7 @@ import { ScanFailure } from '../../segments/reading/scan.js'
 import { examineRemainder, readParts } from '../../segments/writing/rewrite.js'
 import { abortable, onAbort } from '../../util/abort.js'
 import { minimum } from '../../util/arrays.js'
-import type { Clock } from '../../util/clock.js'
+import { type Clock, pauseOrAbort } from '../../util/clock.js'
 import { bestEffort } from '../../util/promises.js'
 import { nextTurn } from '../../util/timers.js'
 import type { DeletedEntries } from '../reading/deleted-entries.js'
@@ -28,6 +28,10 @@ import type { RetentionManager } from '../retention/retention-manager.js'
 import type { StateFiles } from '../state-files.js'
 import type { FileWriter } from '../writing/file-writer.js'
 import type { Rewriter } from './rewriter.js'
+
+/** How long a call waits for a saved state. By default, a follower's view saves every 10 s. */
+const SAVE_PATIENCE_MS = 12_000
+const SAVE_POLL_MS = 100
 
 export interface CompactorHost {
   fs: FileSystem
@@ -148,28 +152,50 @@ class Compaction {
     await abortable(writer.syncCommitted(), this.#signal)
     await abortable(retention.settleHolds(watermarks.durableIndex), this.#signal)
     await abortable(retention.holds.refresh(), this.#signal)
-    const { plan, holds } = await this.#inWriteQueue(() => {
+    const { listed, ...extent } = await this.#inWriteQueue(() => {
       retention.holds.refreshSync() // A follower's view may have started meanwhile.
-      const holds = retention.holds.list('compact')
       const { firstIndex, compactedIndex } = store
       const { durableIndex } = watermarks
-      const upTo = Math.min(durableIndex, this.#options.upTo ?? minimum(holds.map(lastReleased)))
-      return { plan: { firstIndex, durableIndex, upTo, compactedIndex }, holds }
+      return { listed: retention.holds.list('compact'), firstIndex, durableIndex, compactedIndex }
     })
-    const heldBy = this.#options.upTo === undefined ? await this.#findHolds(holds, plan) : []
-    if (heldBy.length > 0 && !this.#hasWaited && holds.some(hold => hold.isRemote)) {
-      this.#hasWaited = true
-      const behind = () => retention.holds.needing('compact', plan.durableIndex).filter(hold => hold.isRemote)
-      await abortable(retention.holds.waitForRunning(behind, FOLLOWER_SAVE_MS), this.#signal)
+    const { upTo } = this.#options
+    const holds = upTo === undefined ? await this.#withoutUnaffectedStates(listed, extent) : []
+    if (!this.#hasWaited && holds.some(hold => hold.stateName !== undefined)) {
+      await this.#waitForSaves(holds, extent.durableIndex)
       return undefined
     }
+    const plan = { ...extent, upTo: Math.min(extent.durableIndex, upTo ?? minimum(holds.map(lastReleased))) }
+    const heldBy = await this.#findHolds(holds, plan)
     await this.#host.states.erase(this.#signal)
     if (!(await this.#erase(plan).finally(() => this.#resumeSaving?.()))) return undefined
     await this.#inWriteQueue(() => writer.recordCompaction(plan.upTo))
     return {
       compactedIndex: store.compactedIndex,
       heldBy,
-      archiveKeepsErased: holds.some(({ keepsErased }) => keepsErased),
+      archiveKeepsErased: listed.some(({ keepsErased }) => keepsErased),
+    }
+  }
+
+  /** A saved state needs only the entries after its snapshot, so it need not have seen a deletion of earlier ones. */
+  async #withoutUnaffectedStates(holds: Hold[], extent: Omit<Plan, 'upTo'>): Promise<Hold[]> {
+    if (holds.every(hold => hold.stateName === undefined)) return holds
+    const { firstIndex, compactedIndex, durableIndex: lastIndex } = extent
+    const deleted = await this.#findDeleted({ firstIndex: Math.max(firstIndex, compactedIndex + 1), lastIndex })
+    const losesEntries = (hold: Hold) => deleted.countIn({ firstIndex: hold.neededFrom, lastIndex }) > 0
+    return holds.filter(hold => hold.stateName === undefined || losesEntries(hold))
+  }
+
+  /** Nothing can make a saved state save. Without the wait, a job that deletes and compacts might never end on a busy log. */
+  async #waitForSaves(awaited: readonly Hold[], index: number): Promise<void> {
+    const { clock, retention } = this.#host
+    const names = new Set(awaited.map(({ name }) => name))
+    const isBehind = ({ name, neededFrom }: Hold) => names.has(name) && neededFrom <= index
+    const deadline = clock.monotonic() + SAVE_PATIENCE_MS
+    this.#hasWaited = true
+    while (clock.monotonic() < deadline && retention.holds.savedStates.some(isBehind)) {
+      this.#signal.throwIfAborted()
+      await pauseOrAbort(clock, SAVE_POLL_MS, this.#signal)
+      await abortable(retention.holds.refresh(), this.#signal)
     }
   }
 
@@ -356,9 +382,6 @@ class Compaction {
     }
   }
 }
-
-/** A follower's view cannot be hurried, and saves every 10 s. */
-const FOLLOWER_SAVE_MS = 12_000
 
 /** The last index that a hold no longer needs. Erasure does not wait for what it keeps as a precaution. */
 function lastReleased(hold: Hold): number {

@@ -1,7 +1,9 @@
 import type { Hold } from '../../common/backend/holds.js'
 import type { SnapshotMetadata } from '../../common/backend/snapshot-medium.js'
+import { viewHoldName } from '../../common/hold-kind.js'
 import { fixedHold } from '../../engine/holds.js'
 import { SNAPSHOTS_NAME } from '../model/name.js'
+import { parseSnapshotTime } from './snapshot-file.js'
 import { fitOf, type LogExtent } from './snapshot-fit.js'
 import type { ListedSnapshot } from './snapshot-folder.js'
 
@@ -27,31 +29,47 @@ export class StoreHolds {
   /** Leaves out a store whose entries are already deleted, because the remaining ones cannot help it. */
   async refresh(stores: readonly string[], log: LogExtent): Promise<void> {
     const intact = new Map<string, SnapshotMetadata>()
+    const readIfUsable = async (path: string) => {
+      const metadata = intact.get(path) ?? this.#intact.get(path) ?? (await this.#reader.readIfIntact(path))
+      if (metadata === undefined) return undefined
+      intact.set(path, metadata)
+      return ['fits', 'passed'].includes(fitOf(metadata, log)) ? metadata : undefined
+    }
+
     const holds: Hold[] = []
     for (const store of stores) {
       const snapshots = await this.#reader.list(store)
-      const usable: UsableSnapshot[] = []
-      for (const { path, index } of snapshots) {
-        const metadata = this.#intact.get(path) ?? (await this.#reader.readIfIntact(path))
-        if (metadata === undefined) continue
-        intact.set(path, metadata)
-        if (['fits', 'passed'].includes(fitOf(metadata, log))) usable.push({ ...metadata, index })
-      }
-
       // Without a usable snapshot, the program replays the whole log.
-      const from = usable.length === 0 ? log.firstIndex : loadedIndex(usable) + 1
+      const from = ((await loadedIndex(snapshots, readIfUsable)) ?? log.firstIndex - 1) + 1
       if (snapshots.length > 0 && from >= log.firstIndex)
-        holds.push({ ...fixedHold(`${SNAPSHOTS_NAME}/${store}`, 'snapshot-store', from), listedAs: store })
+        holds.push({ ...fixedHold(`${SNAPSHOTS_NAME}/${store}`, 'snapshot-store', from), stateName: store })
     }
     this.#intact = intact
     this.holds = holds
   }
 }
 
-type UsableSnapshot = SnapshotMetadata & { index: number }
+/** The other folders belong to the views of scanLog(). */
+export function storesAmong(folders: readonly string[], checkpoints: readonly string[]): string[] {
+  return folders.filter(name => !checkpoints.includes(viewHoldName(name)))
+}
 
-/** load() skips other revisions. Only the program knows its own, so it is taken to be the one that has saved last. */
-function loadedIndex(usable: readonly UsableSnapshot[]): number {
-  const { revision } = usable.reduce((last, snapshot) => (snapshot.savedAt > last.savedAt ? snapshot : last))
-  return usable.find(snapshot => snapshot.revision === revision)!.index
+/**
+ * load() skips other revisions. Only the program knows its own, so it is taken to be the one that has saved last. This
+ * usually reads one file, however many the store keeps.
+ */
+async function loadedIndex(
+  snapshots: readonly ListedSnapshot[],
+  readIfUsable: (path: string) => Promise<SnapshotMetadata | undefined>,
+): Promise<number | undefined> {
+  const timed = snapshots.map(({ path }) => ({ path, savedAt: parseSnapshotTime(path) }))
+  for (const { path } of timed.sort((a, b) => b.savedAt - a.savedAt)) {
+    const last = await readIfUsable(path)
+    if (last === undefined) continue
+    for (const { path, index } of snapshots) {
+      const metadata = await readIfUsable(path)
+      if (metadata !== undefined && metadata.revision === last.revision) return index
+    }
+  }
+  return undefined
 }

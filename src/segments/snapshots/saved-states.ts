@@ -1,0 +1,34 @@
+import { listFilesSync } from '../../checkpoints/checkpoint-directory.js'
+import { backlogAfter, type InspectedLog } from '../../checkpoints/inspect.js'
+import { markedHolds } from '../../checkpoints/marks.js'
+import type { FileSystem } from '../../common/backend/file-system.js'
+import type { LogHistory } from '../../common/position.js'
+import type { ConsumerInfo } from '../../common/types/consumers.js'
+import { CONSUMERS_NAME, SNAPSHOTS_NAME } from '../model/name.js'
+import { listSnapshotsSync, listViewsSync } from './snapshot-folder.js'
+import { storesAmong } from './store-holds.js'
+
+/**
+ * The rows of consumers() for the views of followers and for snapshot stores. It blocks, so it reads only file names.
+ * A store whose newest snapshot is damaged therefore holds more than its row says.
+ */
+export function inspectSavedStates(
+  fs: FileSystem,
+  directory: string,
+  log: InspectedLog & Pick<LogHistory, 'epochs'>,
+  now: number,
+): ConsumerInfo[] {
+  function row(name: string, holdKind: NonNullable<ConsumerInfo['holdKind']>, checkpointIndex: number): ConsumerInfo {
+    return { name, holdKind, checkpointIndex, ...backlogAfter(checkpointIndex, log), active: false, state: 'idle' }
+  }
+  const files = listFilesSync(fs, `${directory}/${CONSUMERS_NAME}`)
+  const views = markedHolds(files, now, log).filter(({ kind }) => kind === 'follower-view')
+  const rows = views.map(({ name, neededFrom }) => row(name, 'follower-view', neededFrom - 1))
+
+  for (const store of storesAmong(listViewsSync(fs, directory), files)) {
+    const [newest] = listSnapshotsSync(fs, directory, store)
+    if (newest !== undefined && newest.index + 1 >= log.firstIndex)
+      rows.push(row(`${SNAPSHOTS_NAME}/${store}`, 'snapshot-store', newest.index))
+  }
+  return rows
+}
