@@ -1,7 +1,7 @@
 /* Names the holds that stop a deletion, and says how to release them. */
 import type { Hold } from '../common/backend/holds.js'
 import { WalError } from '../common/errors.js'
-import { HOLD_RULES, type HoldKind, stops, viewOfHold, viewsOfHolds } from '../common/hold-kind.js'
+import { HOLD_RULES, type HoldKind, stops, viewHoldName, viewOfHold, viewsOfHolds } from '../common/hold-kind.js'
 import { retiringAdvice } from '../common/view-advice.js'
 
 const FULL_LOG_RUNBOOK = 'walrus-wal/docs/operations/runbook.md#the-log-has-reached-maxbytes'
@@ -35,10 +35,11 @@ export interface BlockingHolds {
   advice: string
 }
 
-/** A listed name stands in for a consumer or a view. If that view has a hold of its own, it is not also a consumer. */
-function withoutStandIns<H extends NamedHold>(holds: readonly H[]): H[] {
+/** A listed name stands in for a consumer or a view. If that view has a hold of its own, the name is that view's. */
+function withViewNames<H extends NamedHold>(holds: readonly H[]): H[] {
   const views = new Set(viewsOfHolds(holds))
-  return holds.filter(({ name, lacksCheckpoint }) => !(lacksCheckpoint && views.has(name)))
+  const asView = (hold: H) => ({ ...hold, name: viewHoldName(hold.name), kind: 'view', lacksCheckpoint: false })
+  return holds.map(hold => (hold.lacksCheckpoint && views.has(hold.name) ? asView(hold) : hold))
 }
 
 function obstacleOf({ name, kind, lacksCheckpoint, isRunning }: NamedHold): Obstacle {
@@ -49,14 +50,14 @@ function obstacleOf({ name, kind, lacksCheckpoint, isRunning }: NamedHold): Obst
 
 /** Each label and each step appears once. */
 function summarize(holds: readonly NamedHold[], others: readonly Obstacle[] = []) {
-  const obstacles = [...withoutStandIns(holds).map(obstacleOf), ...others]
+  const obstacles = [...withViewNames(holds).map(obstacleOf), ...others]
   const heldBy = [...new Set(obstacles.map(({ label }) => label))]
   return { heldBy, names: heldBy.join(' and '), steps: [...new Set(obstacles.map(({ step }) => step))].join(' ') }
 }
 
 /** One report for each reader that needs an entry. The lowest hold comes first. */
 export function reportHolds(holds: readonly Hold[]): HoldReport[] {
-  const needing = withoutStandIns(holds).filter(hold => hold.neededFrom < Infinity)
+  const needing = withViewNames(holds).filter(hold => hold.neededFrom < Infinity)
   const byLabel = new Map<string, HoldReport>()
   for (const hold of needing.sort((a, b) => a.neededFrom - b.neededFrom)) {
     const { name, kind, neededFrom: from } = hold

@@ -22,7 +22,7 @@ test('a full log names a view without a subscriber once, and advises subscribe()
 
   expect(await walError(fillUp(), 'WAL_NO_SPACE')).toMatchObject({ heldBy: ["view 'total'"] })
   const reason = health(wal).reasons.join()
-  expect(reason).toContain('Call subscribe()')
+  expect(reason).toContain('call subscribe()')
   expect(reason).not.toMatch(/remove|delete/i)
 })
 

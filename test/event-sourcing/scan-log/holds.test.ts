@@ -1,10 +1,11 @@
+import { once } from 'node:events'
 import { constants } from 'node:os'
 import { pipeline } from 'node:stream/promises'
 import { firstValueFrom } from 'rxjs'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { repairWal, trimWal, verifyWal } from '../../../src/extensions/admin/index.js'
+import { inspectWal, repairWal, trimWal, verifyWal } from '../../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { followWal, json, openWal, type Wal } from '../../../src/index.js'
+import { followWal, health, json, openWal, snapshotStore, type Wal } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
@@ -423,5 +424,116 @@ describe('renaming and retiring', () => {
     view.subscribe()
     await pipeline(lines(400), wal.writable())
     expect(await firstValueFrom(view)).toBe(420)
+  })
+})
+
+describe('a saved state without a checkpoint', () => {
+  const HOUR_MS = 3_600_000
+  const LIMIT = { retention: { maxBytes: 256 * 1024 } }
+
+  async function setUpStates(options: object = LIMIT) {
+    const fileSystem = new SimulatedFileSystem()
+    const common = { encoding: json<string>(), fileSystem, logger: fakeLogger().logger }
+    const wal = await openLog(fileSystem, { ...common, ...options })
+    onTestFinished(() => wal.close())
+    async function query(more = {}, ageMs = 0) {
+      await using follower = await followWal('/log', common)
+      using _ = vi.spyOn(Date, 'now').mockReturnValue(Date.now() - ageMs)
+      await follower.catchUp()
+      return await firstValueFrom(scanLog(follower, 'daily', { ...COUNTING, directory: '/views', ...more }))
+    }
+    const store = snapshotStore<number>('/log/snapshots/engine', { fileSystem })
+    const save = { 'follower-view': query, 'snapshot-store': () => store.save(wal, wal.committedIndex, 0) }
+    const heldAfter = () => wal.consumers().map(({ checkpointIndex }) => checkpointIndex)
+    await wal.append('first', { key: 'saved' })
+    return { fileSystem, common, wal, query, save, heldAfter }
+  }
+
+  describe.each(['follower-view', 'snapshot-store'] as const)('%s', holdKind => {
+    test('is listed, fails health() before the log is full, and is named by the pause', async () => {
+      const { fileSystem, common, wal, save } = await setUpStates()
+      await save[holdKind]()
+      await wal.append('second')
+      await using follower = await followWal('/log', common)
+      for (const rows of [wal.consumers(), follower.consumers(), (await inspectWal('/log', { fileSystem })).consumers])
+        expect(rows).toMatchObject([{ holdKind, checkpointIndex: 1, lagEntries: 1 }])
+
+      const naming = [expect.stringContaining(wal.consumers()[0]!.name)]
+      while (health(wal).ok) await wal.appendBatch(lines(5)).then(() => turns(20))
+      expect(health(wal)).toMatchObject({ status: 'open', reasons: naming })
+      const paused = once(wal, 'pause')
+      const writing = pipeline(lines(120), wal.writable())
+      expect(await paused).toMatchObject([{ error: { heldBy: naming } }])
+
+      await save[holdKind]()
+      await writing
+      expect(wal.firstIndex).toBeGreaterThan(1)
+    })
+
+    test('delays compact() only for entries after its snapshot, and only until it saves', async () => {
+      const clock = new ManualClock()
+      let stepMs = 1
+      const ticking = setInterval(() => clock.advance(stepMs), 1)
+      onTestFinished(() => clearInterval(ticking))
+      const { wal, save } = await setUpStates({ clock })
+      await save[holdKind]()
+      const deletion = await wal.deleteKey('saved', '')
+      expect(await wal.compact()).toMatchObject({ compactedIndex: deletion, erasedEntries: 1, heldBy: [] })
+
+      await wal.append('second', { key: 'unsaved' })
+      await wal.deleteKey('unsaved', '')
+      stepMs = 5000
+      expect(await wal.compact()).toMatchObject({ erasedEntries: 0, heldBy: [expect.any(String)] })
+      stepMs = 1
+      const [report] = await Promise.all([wal.compact(), turns(50).then(() => save[holdKind]())])
+      expect(report).toMatchObject({ erasedEntries: 1, heldBy: [] })
+    })
+  })
+
+  test.each([
+    { listed: [], expected: [2] },
+    { listed: ['daily'], expected: [1, 2] },
+  ])("a follower's hold ends within an hour, unless it is listed: $listed", async ({ listed, expected }) => {
+    const { fileSystem, wal, query, heldAfter } = await setUpStates(bounded([...listed, 'other']))
+    await query({}, HOUR_MS)
+    await wal.append('second')
+    await query({ directory: '/second' })
+    expect(heldAfter().sort()).toEqual(expected)
+    expect(fileSystem.listSync('/log/consumers').filter(name => name.startsWith('@view'))).toHaveLength(expected.length)
+  })
+
+  type Change = (site: Awaited<ReturnType<typeof setUpStates>>) => Promise<unknown>
+  const changes: [string, Change, number[]][] = [
+    ['hold: false', ({ query }) => query({ hold: false }), []],
+    ['moveHold', ({ query }) => query({ moveHold: async () => {} }), []],
+    ['deleteConsumer()', ({ wal }) => wal.deleteConsumer(wal.consumers()[0]!.name), []],
+    ['a move', site => site.fileSystem.rename('/views', '/new').then(() => site.query({ directory: '/new' })), [2]],
+    [
+      'a save on a full disk',
+      ({ fileSystem, query }) => {
+        const filter = ({ kind, path }: { kind: string; path: string }) => kind === 'create' && path.startsWith('/log/')
+        fileSystem.failNth(1, { error: 'ENOSPC', sticky: true, filter })
+        return query()
+      },
+      [2],
+    ],
+  ]
+  test.each(changes)('%s leaves no earlier hold of a listed view', async (_, change, expected) => {
+    const site = await setUpStates(bounded(['daily']))
+    await site.query()
+    await site.wal.append('second')
+    await change(site)
+    expect(site.heldAfter()).toEqual(expected)
+  })
+
+  test('a copy of a directory leaves the hold of the original', async () => {
+    const { fileSystem, wal, query, heldAfter } = await setUpStates()
+    await query()
+    for (const path of ['/copy', '/copy/daily']) await fileSystem.createDirectory(path)
+    for (const name of fileSystem.listSync('/views/daily'))
+      fileSystem.place(`/copy/daily/${name}`, fileSystem.contents(`/views/daily/${name}`))
+    await wal.append('second')
+    await query({ directory: '/copy' })
+    expect(heldAfter().sort()).toEqual([1, 2])
   })
 })

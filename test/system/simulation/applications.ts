@@ -3,6 +3,7 @@ import { Random } from '../../helpers/random.js'
 import { calls } from './calls/application.js'
 import { corrections } from './corrections/application.js'
 import { delivery } from './delivery/application.js'
+import { holds } from './holds/application.js'
 import { positions } from './positions/application.js'
 import { projection } from './projection/application.js'
 import { recorder } from './recorder/application.js'
@@ -28,6 +29,7 @@ const APPLICATIONS: Record<string, Application<object>> = {
   tails,
   updates,
   corrections,
+  holds,
 }
 
 export function applicationOf(name: string): Application<object> {
