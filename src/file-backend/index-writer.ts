@@ -3,7 +3,7 @@ import type { FileSystem } from '../common/backend/file-system.js'
 import type { Logger } from '../common/types/opening.js'
 import { isIndexed, writeIndex } from '../segments/catalog/index-file.js'
 import { indexName } from '../segments/model/name.js'
-import type { Segment } from '../segments/model/segment.js'
+import { hasFileOf, type Segment } from '../segments/model/segment.js'
 import { ScanFailure } from '../segments/reading/scan.js'
 import type { SegmentStore } from '../segments/writing/segment-store.js'
 import { unreadable } from './reading/errors.js'
@@ -76,24 +76,21 @@ export class IndexWriter {
     const { segment } = job
     const { fs, store, reads, logger, onSaved } = this.#config
     const path = indexName(segment.path)
+    const exists = () => hasFileOf(store.segments, segment)
     try {
-      const content = this.#exists(segment) ? await this.#buildContent(job) : undefined
+      const content = exists() ? await this.#buildContent(job) : undefined
       if (content === undefined) return
       await store.ownership.assertIfDue()
-      if (!this.#exists(segment)) return
+      if (!exists()) return
       segment.isBare = false
       await writeIndex(fs, store.directory, segment, content)
       reads.tables.indexWritten(segment)
       onSaved(segment)
       // The segment may have been deleted during the write, which would orphan the index.
-      if (!this.#exists(segment)) await fs.unlink(path)
+      if (!exists()) await fs.unlink(path)
     } catch (error) {
       store.corruption.note(error instanceof ScanFailure ? unreadable(error, segment.firstIndex) : error)
       logger.warn({ path, error }, 'cannot write a segment index, reads will scan the segment')
     }
-  }
-
-  #exists({ path }: Segment): boolean {
-    return this.#config.store.segments.some(segment => segment.path === path)
   }
 }

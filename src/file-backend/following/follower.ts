@@ -45,7 +45,7 @@ import {
 import { endWritten } from '../../segments/follower/unpublished.js'
 import { EpochHistory } from '../../segments/model/epoch.js'
 import { MANIFEST_NAME, WATERMARK_NAME } from '../../segments/model/name.js'
-import type { Segment } from '../../segments/model/segment.js'
+import { compareChains, type Segment } from '../../segments/model/segment.js'
 import { readEpochs } from '../../segments/reading/epoch-records.js'
 import { ScanFailure } from '../../segments/reading/scan.js'
 import { abortable } from '../../util/abort.js'
@@ -577,8 +577,9 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     // Adopting the segments moves the end of the old ones.
     const bytes = grownBy(old, fresh)
     const segments = adoptSegments(old.segments, preserveActiveEnd(old.segments.at(-1)!, fresh, common))
-    const retained = new Set(segments)
-    const removed = old.segments.filter(segment => !retained.has(segment))
+    const { keptCount, outdated } = compareChains(old.segments, segments)
+    const retained = new Set(segments.slice(keptCount))
+    const removed = outdated.filter(segment => !retained.has(segment))
     this.#state = { ...fresh, lastIndex, segments }
     this.#history = this.#createHistory(fresh)
     this.#side.evict(removed)
@@ -712,7 +713,8 @@ function preserveActiveEnd(newest: Segment, fresh: DurableState, common: number)
 function grownBy(old: DurableState, fresh: DurableState): number {
   const newest = old.segments.at(-1)!
   let bytes = 0
-  for (const { id, end, contentStart } of fresh.segments) {
+  const firstGrown = fresh.segments.findLastIndex(({ id }) => id < newest.id) + 1
+  for (const { id, end, contentStart } of fresh.segments.slice(firstGrown)) {
     if (id === newest.id) bytes += Math.max(0, end.offset - newest.end.offset)
     if (id > newest.id) bytes += end.offset - contentStart
   }

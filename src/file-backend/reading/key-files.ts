@@ -9,7 +9,7 @@ import { removeFile } from '../../file-system/remove-file.js'
 import { readFullySync, writeFully } from '../../file-system/transfer.js'
 import { writeCache } from '../../segments/catalog/cache-file.js'
 import { erasingMarkerName, keyFilterName, keyTableName, NEW_KEY_TABLE_NAME } from '../../segments/model/name.js'
-import type { Segment } from '../../segments/model/segment.js'
+import { hasFileOf, type Segment } from '../../segments/model/segment.js'
 import type { SegmentStore } from '../../segments/writing/segment-store.js'
 import { nextTurn, setImmediate } from '../../util/timers.js'
 import type { Slot } from './key-slot.js'
@@ -143,7 +143,7 @@ export class KeyFiles {
   /** Retention can delete the segment at any time, and the file must not outlive it. Returns whether both exist. */
   async #write(slot: Slot, path: string, fill: (file: File) => Promise<void>, store: SegmentStore): Promise<boolean> {
     const { fs, onSaved } = this.#config
-    const exists = () => store.segments.some(({ path }) => path === slot.segment.path)
+    const exists = () => hasFileOf(store.segments, slot.segment)
     await store.ownership.assertIfDue()
     if (!exists()) return false
     await writeCache(fs, { path, temporary: `${store.directory}/${NEW_KEY_TABLE_NAME}` }, fill)

@@ -89,9 +89,10 @@ export class KeyFilters {
     this.#merging ??= this.#mergeMissing().finally(() => (this.#merging = undefined))
   }
 
-  /** Call this when the segments have changed. */
-  update(slots: readonly Slot[]): void {
-    for (const [i, slot] of slots.entries()) {
+  /** Call this when the segments from position `from` on have changed. */
+  update(slots: readonly Slot[], from = 0): void {
+    for (let i = from; i < slots.length; i++) {
+      const slot = slots[i]!
       const { segment, merged } = slot
       if (!segment.sealed) slot.merged = slot.ceiling = undefined
       else if (merged === undefined && tierOf(segment) > 1) slot.merged = 'unloaded'

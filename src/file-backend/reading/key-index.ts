@@ -21,7 +21,7 @@ import { sizes } from '../../common/tuning.js'
 import type { KeySource } from '../../engine/reading/key-cursor.js'
 import { KeyFeed } from '../../engine/reading/key-feed.js'
 import { keyTableName } from '../../segments/model/name.js'
-import { Segment } from '../../segments/model/segment.js'
+import { compareChains, Segment } from '../../segments/model/segment.js'
 import { EntryScanner } from '../../segments/reading/entry-scanner.js'
 import { findProducerSegment, ProducerReader } from '../../segments/reading/producers.js'
 import { nextTurn } from '../../util/timers.js'
@@ -79,6 +79,8 @@ export class FileKeyIndex implements SearchableKeyIndex {
   #slots: Slot[] = []
   /** A truncation or a follower's poll creates a new Segment object for the same file. The salt identifies the file. */
   readonly #slotsBySalt = new Map<string, Slot>()
+  /** The slots whose tables a follower has built. It loads the writer's files instead, once they exist. */
+  readonly #awaitingFile = new Set<Slot>()
   /** Infinity outside `query()`, where a lookup must finish in one go. */
   #bytesLeftInSlice = Infinity
   /** The segment whose read failed in the current query. */
@@ -556,6 +558,7 @@ export class FileKeyIndex implements SearchableKeyIndex {
     await this.#files.close()
     this.#slots = []
     this.#slotsBySalt.clear()
+    this.#awaitingFile.clear()
     this.#segments = this.#accepted = undefined
   }
 
@@ -606,21 +609,19 @@ export class FileKeyIndex implements SearchableKeyIndex {
     const { segments } = this.#config.readSide.state
     if (segments === this.#segments) return this.#slots
 
-    const unused = new Map(this.#slotsBySalt)
+    const { droppedCount, keptCount, outdated } = compareChains(this.#segments ?? [], segments)
+    const unused = new Set(outdated.map(({ header }) => header.salt))
     const wasActive = this.#slots.at(-1)
-    this.#segments = segments
-    this.#slots = segments.map(segment => {
-      const slot: Slot = unused.get(segment.header.salt) ?? newSlot(segment)
+    const changed = segments.slice(keptCount).map(segment => {
+      const slot = this.#slotsBySalt.get(segment.header.salt) ?? newSlot(segment)
       unused.delete(segment.header.salt)
       this.#slotsBySalt.set(segment.header.salt, slot)
       slot.segment = segment
-      if (!segment.sealed || slot.building === undefined) return slot
-
-      // The table of a sealed segment need not stay in memory. The writer saves it, and a follower loads that file.
-      if (this.#config.store === undefined) this.#files.tryLoad(slot)
-      else this.#saveIfComplete(slot)
+      this.#saveIfComplete(slot)
       return slot
     })
+    this.#segments = segments
+    this.#slots = this.#slots.slice(droppedCount, droppedCount + keptCount).concat(changed)
 
     // The queued entries go to the new segment. There are none during a tail truncation.
     if (this.#slots.at(-1) !== wasActive) {
@@ -628,10 +629,17 @@ export class FileKeyIndex implements SearchableKeyIndex {
       if (this.#accepted !== undefined) this.#startBuilding(this.#slots.at(-1)!, this.#accepted)
     }
 
-    this.#filters.update(this.#slots)
-    for (const [salt, slot] of unused) {
+    this.#filters.update(this.#slots, keptCount)
+    for (const salt of unused) {
+      this.#files.closeFile(this.#slotsBySalt.get(salt)!)
+      this.#awaitingFile.delete(this.#slotsBySalt.get(salt)!)
       this.#slotsBySalt.delete(salt)
-      this.#files.closeFile(slot)
+    }
+
+    // The table of a sealed segment need not stay in memory. A log without keys has no table files.
+    for (const slot of segments.at(-1)!.header.hasKeys ? this.#awaitingFile : []) {
+      if (slot.segment.sealed && slot.building !== undefined) this.#files.tryLoad(slot)
+      if (slot.building === undefined) this.#awaitingFile.delete(slot)
     }
     return this.#slots
   }
@@ -643,7 +651,7 @@ export class FileKeyIndex implements SearchableKeyIndex {
   }
 
   #slotAt(path: string): Slot | undefined {
-    return this.#currentSlots().find(({ segment }) => segment.path === path)
+    return this.#currentSlots().findLast(({ segment }) => segment.path === path)
   }
 
   /** Runs `use` on a table that covers the entire segment. Runs it again if the stored table proves unreadable. */
@@ -687,6 +695,7 @@ export class FileKeyIndex implements SearchableKeyIndex {
 
     const memtable = new KeyMemtable(log, segment.firstIndex)
     slot.building = { memtable, scanner, isSaving: false }
+    if (store === undefined) this.#awaitingFile.add(slot)
     return slot.building
   }
 

@@ -3,7 +3,7 @@ import { WalError } from '../../common/errors.js'
 import type { Logger } from '../../common/types/opening.js'
 import { isMissing } from '../../file-system/errno.js'
 import { ioError } from '../../file-system/io-error.js'
-import type { Segment } from '../../segments/model/segment.js'
+import { compareChains, type Segment } from '../../segments/model/segment.js'
 import { isCompressed } from '../../segments/reading/open-segment.js'
 import { backoffDelay } from '../../util/backoff.js'
 import type { Clock } from '../../util/clock.js'
@@ -43,6 +43,8 @@ export class BackgroundCompression {
   readonly #host: CompressionHost
   /** Segments that are compressed, or too corrupt for it. */
   readonly #done = new WeakSet<Segment>()
+  /** The chain of the last complete pass. */
+  #passed: readonly Segment[] = []
   /** The id of the newest segment in the backlog, or 0. */
   #backlogId: number
   #isRunning = false
@@ -103,7 +105,9 @@ export class BackgroundCompression {
     let isComplete = true
     while (this.#again && !this.#isStopped) {
       this.#again = false
-      isComplete = await this.#pass()
+      const { segments } = this.#host.writer.store
+      isComplete = await this.#pass(segments.slice(compareChains(this.#passed, segments).keptCount))
+      if (isComplete) this.#passed = segments
     }
     this.#isRunning = false
     this.#endAttempt()
@@ -119,12 +123,12 @@ export class BackgroundCompression {
   }
 
   /** Resolves with false if a segment must be tried again. */
-  async #pass(): Promise<boolean> {
+  async #pass(segments: readonly Segment[]): Promise<boolean> {
     const { rewriter, writer, logger, retention } = this.#host
     const { store } = writer
     const backlogId = this.#backlogId
     let isComplete = true
-    for (const segment of store.segments.filter(({ sealed, id }) => sealed || id <= backlogId)) {
+    for (const segment of segments.filter(({ sealed, id }) => sealed || id <= backlogId)) {
       if (this.#done.has(segment)) continue
       try {
         if (!segment.sealed) await writer.sealForRemoval()

@@ -6,10 +6,12 @@ import { WalError } from '../../common/errors.js'
 import { survivingIndex } from '../../common/position.js'
 import { isMissing } from '../../file-system/errno.js'
 import { syncDirectory } from '../../file-system/sync-directory.js'
-import { maximum, minimum } from '../../util/arrays.js'
+import { bisect, maximum, minimum } from '../../util/arrays.js'
 import { builtin } from '../../util/builtins.js'
+import { orUndefined } from '../../util/promises.js'
 import { nextTurn } from '../../util/timers.js'
 import { buildChain, type Chain, type Claim, claimBound, unrecordedTruncations } from '../catalog/chain.js'
+import { lowestIndexOf } from '../catalog/links.js'
 import {
   HEADERS_PER_TURN,
   readCatalog,
@@ -21,7 +23,7 @@ import {
 } from '../catalog/load.js'
 import { type Catalog, classifyNames, segmentName } from '../model/name.js'
 import type { SegmentFile } from '../model/segment.js'
-import { emptyEnd, type Segment } from '../model/segment.js'
+import { compareChains, emptyEnd, type Segment } from '../model/segment.js'
 import { readEpochs } from '../reading/epoch-records.js'
 import { chainSegments } from '../recovery/open-store.js'
 
@@ -136,14 +138,9 @@ async function loadSegments(source: StateSource, manifest: Manifest, maxUnnamedI
   const { fs, directory, known, isBlocking } = source
 
   // The usual changes can be predicted from an earlier state, which saves a listing of the directory.
-  const predicted = known && predictNames(known, manifest)
-  if (predicted !== undefined) {
-    try {
-      return buildState(source, manifest, await readFiles(source, predicted), manifest.newestId)
-    } catch {
-      // The listing below shows what is wrong.
-    }
-  }
+  const predictedNames = known && predictNames(known, manifest)
+  const predicted = predictedNames && (await orUndefined(extendState(source, manifest, predictedNames)))
+  if (predicted !== undefined) return predicted
 
   const catalog = isBlocking && fs.listSync ? classifyNames(fs.listSync(directory)) : await readCatalog(fs, directory)
   const newestListed = maximum([0, ...catalog.segments.map(({ id }) => id)])
@@ -151,10 +148,12 @@ async function loadSegments(source: StateSource, manifest: Manifest, maxUnnamedI
 
   const maxId = Math.max(manifest.newestId, source.watermark?.segmentId ?? 0, maxUnnamedId)
   const names = catalog.segments.filter(({ id }) => id <= maxId)
+  const extended = known && (await orUndefined(extendState(source, manifest, names)))
+  if (extended !== undefined) return extended
 
   let files: SegmentFile[] | undefined
   try {
-    files = await readFiles(source, names)
+    files = await readFiles(source, names, known?.files)
     return buildState(source, manifest, files, newestListed)
   } catch (cause) {
     const mayBeRace = cause instanceof Inconsistent || (cause instanceof WalError && cause.code === 'WAL_CORRUPT')
@@ -212,6 +211,40 @@ function buildState(source: StateSource, manifest: Manifest, files: SegmentFile[
   }
 }
 
+/**
+ * Within an epoch, a chain only loses its oldest segments and gains new ones. So this validates it from the newest known
+ * segment on, and reuses the sealed ones before that. If it fails or returns undefined, a full load shows what is wrong.
+ */
+async function extendState(
+  source: StateSource,
+  manifest: Manifest,
+  names: SegmentNames,
+): Promise<DurableState | undefined> {
+  const known = source.known!
+  const { firstIndex } = manifest
+  const epochs = [manifest.epochs.at(-1)!, source.watermark?.epoch ?? known.epoch]
+  if (epochs.some(({ id }) => id !== known.epoch.id) || firstIndex < known.firstIndex) return undefined
+
+  const joint = known.files.at(-1)!
+  const recentNames = names.filter(({ id }) => id >= joint.id)
+  const files = await readFiles(source, recentNames, [joint])
+  const fromJoint = { ...manifest, firstIndex: Math.max(firstIndex, lowestIndexOf(joint)) }
+  const recent = buildState(source, fromJoint, files, manifest.newestId)
+
+  const start = bisect(1, known.files.length, at => lowestIndexOf(known.files[at]!) > firstIndex) - 1
+  const isJoined = start === known.files.length - 1 || recent.files[0]!.header.salt === joint.header.salt
+  if (!isJoined || recent.epoch.id !== known.epoch.id) return undefined
+  const segments = known.segments.slice(start, -1).concat(recent.segments)
+  return {
+    ...known,
+    manifest,
+    firstIndex,
+    lastIndex: recent.lastIndex,
+    segments,
+    files: known.files.slice(start, -1).concat(recent.files),
+  }
+}
+
 /** Reads the epochs that started after the previous state and have already dropped out of the manifest. */
 function missedEpochs({ fs, format, previous }: StateSource, { epochs }: Manifest, segments: Segment[]): Epoch[] {
   if (previous === undefined || previous.epochs.at(-1)!.counter >= epochs[0]!.counter) return []
@@ -221,14 +254,13 @@ function missedEpochs({ fs, format, previous }: StateSource, { epochs }: Manifes
 
 type SegmentNames = Catalog['segments']
 
-/** After a head truncation or a single rotation, the segments are known without listing the directory. */
-function predictNames({ files, epoch }: DurableState, manifest: Manifest): SegmentNames | undefined {
-  const added = manifest.newestId - files.at(-1)!.id
-  if (added < 0 || added > 1 || manifest.epochs.at(-1)!.id !== epoch.id) return undefined
-  const known = files.map(({ path, id, firstIndex }) => ({ name: basename(path), id, firstIndex }))
-  if (added === 0) return known
+/** After a head truncation or a single rotation, the newest segments are known without listing the directory. */
+function predictNames({ files }: DurableState, manifest: Manifest): SegmentNames | undefined {
+  const { path, id, firstIndex } = files.at(-1)!
+  const known = { name: basename(path), id, firstIndex }
+  if (manifest.newestId === id) return [known]
   const newest = newestName(manifest)
-  return newest && [...known, newest]
+  return newest?.id === id + 1 ? [known, newest] : undefined
 }
 
 /** If the recovery point is at the start of the newest segment, it determines the file name. */
@@ -256,11 +288,15 @@ function buildVisibleChain(files: SegmentFile[], manifest: Manifest, newestListe
 }
 
 /**
- * Reads headers from the newest segment down to one that the known state has. Its random salt shows that the older
+ * Reads headers from the newest segment down to one that is `known`. Its random salt shows that the older
  * ones are unchanged too. Leaves out older segments that were deleted since the listing.
  */
-async function readFiles({ fs, directory, format, known }: StateSource, names: SegmentNames): Promise<SegmentFile[]> {
-  const knownFiles = new Map(known?.files.map(file => [file.id, file]))
+async function readFiles(
+  { fs, directory, format }: StateSource,
+  names: SegmentNames,
+  known: readonly SegmentFile[] = [],
+): Promise<SegmentFile[]> {
+  const knownFiles = new Map(known.map(file => [file.id, file]))
   const buffer = Buffer.alloc(format.headerBytes)
   const files: SegmentFile[] = []
 
@@ -422,8 +458,9 @@ function foreignLogError(path: string): WalError {
 
 /** Returns the segments of `after`, reusing the objects of those that only grew so that their offset tables survive. */
 export function adoptSegments(before: readonly Segment[], after: readonly Segment[]): Segment[] {
-  const known = new Map(before.map(segment => [segment.path, segment]))
-  return after.map(fresh => {
+  const { keptCount, outdated } = compareChains(before, after)
+  const known = new Map(outdated.map(segment => [segment.path, segment]))
+  const changed = after.slice(keptCount).map(fresh => {
     const old = known.get(fresh.path)
     if (old === undefined || old.header.salt !== fresh.header.salt || fresh.lastIndex < old.lastIndex) return fresh
     if (fresh.end.offset < old.end.offset) return fresh
@@ -432,4 +469,5 @@ export function adoptSegments(before: readonly Segment[], after: readonly Segmen
     old.sealedAt = fresh.sealedAt
     return old
   })
+  return after.slice(0, keptCount).concat(changed)
 }
