@@ -149,6 +149,8 @@ export function resolveOptions<In, Out>(
   const { encoding = defaultEncoding, startIndex = 1, createIfMissing = true, recovery = 'tolerate-torn-tail' } = input
   const { timeoutMs = 30_000, maxEntries = 1000 } = input.transaction ?? {}
   checkEncodingName(call, encoding)
+  if (input.blocking && input.fileSystem !== undefined)
+    throw invalidOption(`Option 'blocking' of ${call} needs a real disk, so it cannot be combined with 'fileSystem'`)
   return Object.freeze({
     encoding,
     /** Undefined selects the stored format, or binary for a new log. */

@@ -96,7 +96,7 @@ export interface OpenOptions extends FileAccess {
   direct?: boolean
   /** Make each write durable before it returns (O_DSYNC). Set only if `supportsDsync` returned true. */
   dsync?: boolean
-  /** Run the file's writes and syncs on the calling thread. They still return promises, so this may be ignored. */
+  /** Run the file's writes and syncs on the calling thread. They still return promises. Only for the real file system. */
   blocking?: boolean
 }
 

@@ -16,11 +16,12 @@ export interface WalOptions {
    */
   sync?: 'always' | { intervalMs: number } | 'never' | undefined
   /**
-   * Writes and syncs on the calling thread, as SQLite does. For a script or a worker that awaits each append.
+   * Commits on the calling thread, as SQLite does. For a script or a worker that awaits each append.
    *
    * That saves the trips through the thread pool, but nothing else in the thread runs until the disk has answered. The
-   * calls, the files and the guarantees stay the same, and the appends of one event loop iteration still share an fsync.
+   * guarantees stay the same, and the event loop runs between two commits. A pipeline is slower with it.
    * @defaultValue `false`
+   * @see `docs/reference/performance.md#blocking-commits`
    */
   blocking?: boolean | undefined
   /**

@@ -444,7 +444,9 @@ export abstract class LogWriter<In, Commit extends QueuedCommit = QueuedCommit> 
       }
       this.isBusy = false
       // Callers that were just acknowledged often append again at once. Yield so that they join the open commit.
-      if (queue.head !== undefined && queue.head === this.builder.openCommit) await nextTurn()
+      // Blocking I/O never yields, so a queue that callers keep filled would starve timers and signals.
+      const mustYield = queue.head === this.builder.openCommit || this.#config.options.blocking
+      if (queue.head !== undefined && mustYield) await nextTurn()
     }
     this.#isRunning = false
     this.#idle?.resolve()

@@ -29,7 +29,7 @@ export class MemoryStorage {
 }
 
 /** The options of `openWal()`, except those that need a real file system. `reserveBytes` defaults to 0. */
-export interface MemoryWalOptions extends Omit<WalOptions, 'fileSystem' | 'fileMode'> {
+export interface MemoryWalOptions extends Omit<WalOptions, 'fileSystem' | 'fileMode' | 'blocking'> {
   /** Keeps entries and consumer checkpoints after `close()`. By default each call creates an empty log. */
   storage?: MemoryStorage | undefined
 }
@@ -58,7 +58,7 @@ export function openMemoryWal(options?: MemoryWalOptions & NoEncoding): Promise<
 export async function openMemoryWal(
   options: MemoryWalOptions & { encoding?: Encoding<never, unknown> } = {},
 ): Promise<MemoryWal<unknown, never>> {
-  const { fileSystem: _fileSystem, fileMode: _fileMode, ...rules } = walRules
+  const { fileSystem: _fileSystem, fileMode: _fileMode, blocking: _blocking, ...rules } = walRules
   checkOptions('openMemoryWal()', options, {
     ...rules,
     storage: { must: 'be a MemoryStorage', isType: value => value instanceof MemoryStorage },

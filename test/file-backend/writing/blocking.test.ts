@@ -1,9 +1,14 @@
 import { createHook } from 'node:async_hooks'
 import { rmSync } from 'node:fs'
 import { describe, expect, it, onTestFinished } from 'vitest'
+import { openMemoryWal } from '../../../src/extensions/testing/index.js'
+import { followWal } from '../../../src/index.js'
 import { collectEntries } from '../../helpers/log-fixture.js'
 import { type LogOptions, openLog } from '../../helpers/open-log.js'
+import { CAN_SHARE } from '../../helpers/platform.js'
+import { sharedFixture } from '../../helpers/shared/fixture.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
+import { turns, walError } from '../../helpers/waiting.js'
 
 const APPENDS = 50
 
@@ -40,13 +45,35 @@ describe.each([true, false])('with dsync: %s', dsync => {
     expect(wal.stats().commits).toBe(commits + 1)
   })
 
-  it('the event loop runs between two blocking commits', async () => {
+  // A large entry closes its commit at once, so two callers never leave the queue empty.
+  it.each([1, 1 << 20])('the event loop runs between blocking commits of %i bytes', async bytes => {
     const wal = await opened({ blocking: true, dsync })
-    for (let i = 0; i < APPENDS; i++) {
-      let hasRun = false
-      setImmediate(() => (hasRun = true))
-      await wal.append('next')
-      expect(hasRun).toBe(true)
+    const caller = async (delay: number) => {
+      await turns(delay)
+      for (let i = 0; i < 10; i++) await wal.append('x'.repeat(bytes))
     }
+    const appending = Promise.all([caller(0), caller(1)])
+    for (let seen = 1; seen <= 20; seen = wal.committedIndex) {
+      await turns(1)
+      expect(wal.committedIndex - seen).toBeLessThanOrEqual(2)
+    }
+    await appending
   })
+})
+
+it.runIf(CAN_SHARE)('the owner of a shared log commits on its own thread', async () => {
+  const shared = await sharedFixture().share({ blocking: true })
+  await shared.append('first')
+  const calls = await countPoolCalls(async () => {
+    for (let i = 0; i < APPENDS; i++) await shared.append('next')
+  })
+  expect(calls).toBeLessThan(APPENDS)
+})
+
+it.each<[string, (options: object) => Promise<unknown>]>([
+  ['a simulated disk', options => openLog(undefined, options)],
+  ['openMemoryWal()', options => openMemoryWal(options)],
+  ['followWal()', options => followWal('/log', options)],
+])('%s refuses the option', async (_, open) => {
+  await walError(open({ blocking: true }), 'WAL_INVALID_OPTION')
 })

@@ -14,7 +14,7 @@ requireRoot('fallocate', 'mkfs.btrfs', 'mkfs.ext4', 'mkfs.xfs', 'mount')
 
 type Kind = 'ext4' | 'xfs' | 'btrfs' | 'tmpfs'
 const LEFT_BYTES = 6 << 20
-const options = { segmentMaxBytes: 256 << 10 }
+const SEGMENTS = { segmentMaxBytes: 256 << 10 }
 
 let disk: Mount
 let directory: string
@@ -51,7 +51,11 @@ async function fill(wal: BytesWal): Promise<void> {
   consumeFreeSpace()
 }
 
-describe.each(['ext4', 'xfs', 'btrfs', 'tmpfs'] as const)('on a full %s', kind => {
+const KINDS: Kind[] = ['ext4', 'xfs', 'btrfs', 'tmpfs']
+const MODES = KINDS.flatMap(kind => [false, true].map(blocking => ({ kind, blocking })))
+
+describe.each(MODES)('on a full $kind, with blocking: $blocking', ({ kind, blocking }) => {
+  const options = { ...SEGMENTS, blocking }
   beforeEach(() => makeDisk(kind))
   afterEach(() => disk.remove())
 
@@ -89,7 +93,7 @@ describe.each(['ext4', 'xfs', 'btrfs', 'tmpfs'] as const)('on a full %s', kind =
     for (let round = 0; round < 2; round++) {
       const { signal, stdout } = spawnSync(
         process.execPath,
-        [fromRoot('test/system/kernel/full-writer.mjs'), directory, ballast],
+        [fromRoot('test/system/kernel/full-writer.mjs'), directory, ballast, `${blocking}`],
         {
           encoding: 'utf8',
         },
@@ -106,7 +110,7 @@ describe.each(['ext4', 'xfs', 'btrfs', 'tmpfs'] as const)('on a full %s', kind =
   it('keeps most of its reserve through a crash loop', async () => {
     const writer = fromRoot('test/system/kernel/full-writer.mjs')
     for (let round = 0; round < 6; round++) {
-      const { signal, stderr } = spawnSync(process.execPath, [writer, directory, ballast])
+      const { signal, stderr } = spawnSync(process.execPath, [writer, directory, ballast, `${blocking}`])
       expect(signal, String(stderr)).toBe('SIGKILL')
     }
     const sizes = [1, 2, 3, 4].map(name => statSync(join(directory, `reserve-${name}`)).size)
@@ -141,11 +145,11 @@ describe('recovery without enough space', () => {
     expect(signal).toBe('SIGKILL')
     for (const name of [1, 2, 3, 4]) writeFileSync(join(directory, `reserve-${name}`), '')
     consumeFreeSpace()
-    const error = await walError(openBytes(directory, options), 'WAL_NO_SPACE')
+    const error = await walError(openBytes(directory, SEGMENTS), 'WAL_NO_SPACE')
     const [, bytes] = /recovery needs (\d+) bytes/.exec(error.message) ?? []
     expect(Number(bytes)).toBeGreaterThanOrEqual(4096)
     const { firstIndex } = await trimWal(directory, { keepBytes: 2 << 20 })
-    const wal = await openBytes(directory, options)
+    const wal = await openBytes(directory, SEGMENTS)
     expect(wal.firstIndex).toBe(firstIndex)
     await wal.close()
   })

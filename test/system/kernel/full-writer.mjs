@@ -2,9 +2,9 @@
 import { closeSync, openSync, writeSync } from 'node:fs'
 import { openWal } from '../../../dist/index.js'
 
-const [directory, ballast] = process.argv.slice(2)
+const [directory, ballast, blocking] = process.argv.slice(2)
 
-const wal = await openWal(directory, { segmentMaxBytes: 256 << 10 })
+const wal = await openWal(directory, { segmentMaxBytes: 256 << 10, blocking: blocking === 'true' })
 let paused = false
 wal.on('pause', () => {
   paused = true

@@ -91,6 +91,7 @@ writeSync(1, 'opening\n')
 const wal = await openWal(directory, {
   format: format as NonNullable<WalOptions['format']>,
   sync,
+  blocking: round % 2 === 1,
   segmentMaxBytes: oneOf([4_096, 20_000, 100_000]),
 })
 ledger.record('opened', wal.lastIndex)
