@@ -113,9 +113,48 @@ test('compose() of a finite read and a sink finishes', async () => {
   expect(sink.writableFinished).toBe(true)
 })
 
-test('compose() of lines() is a stage, which fails if its sink fails at the end', async () => {
-  const failure = new Error('not durable')
-  const final = (done: (error: Error) => void) => setImmediate(done, failure)
-  const sink = new Writable({ objectMode: true, write: (_chunk, _encoding, done) => done(), final })
-  await expect(pipeline(['a\n'], lines().compose<PassThrough>(sink as never))).rejects.toBe(failure)
+test('compose() of a tail and a sink does not finish if it is destroyed', async () => {
+  await using wal = await openQuietLog()
+  const composed = wal.readable().compose<Readable>(wal.writable() as never)
+  const ending = finished(composed)
+  composed.destroy()
+  await expect(ending).rejects.toMatchObject({ name: 'AbortError' })
+})
+
+const failure = new Error('not durable')
+const sinkWith = (final: (this: Writable, done: (error: Error) => void) => void) =>
+  new Writable({ objectMode: true, write: (_chunk, _encoding, done) => done(), final })
+
+test.each([
+  ['fails', () => sinkWith(done => setImmediate(done, failure)), failure],
+  [
+    'is destroyed',
+    () =>
+      sinkWith(function () {
+        setImmediate(() => this.destroy())
+      }),
+    { name: 'AbortError' },
+  ],
+  ['is a web stream that fails', () => new WritableStream({ close: () => Promise.reject(failure) }), failure],
+])('compose() of lines() rejects the pipeline if its sink %s at the end', async (_, sink, error) => {
+  await expect(pipeline(['a\n'], lines().compose<PassThrough>(sink() as never))).rejects.toMatchObject(error)
+})
+
+test('compose() of a finite read rejects if its generator throws after the last entry', async () => {
+  await using wal = await openQuietLog()
+  async function* failLate(entries: AsyncIterable<Entry<string>>) {
+    yield* payloads(entries)
+    await turns()
+    throw failure
+  }
+  await expect(wal.readable({ live: false }).compose<Readable>(failLate).toArray()).rejects.toBe(failure)
+})
+
+test.each(['the result', 'lines()'])('compose() of lines() finishes if the input goes to %s', async target => {
+  const head = lines({ as: 'json' })
+  const composed = head.compose<PassThrough>(new PassThrough({ objectMode: true }))
+  const values: unknown[] = []
+  composed.on('data', value => values.push(value))
+  await Promise.all([pipeline(['1\n2\n'], target === 'lines()' ? head : composed), finished(composed)])
+  expect(values).toEqual([1, 2])
 })

@@ -101,10 +101,7 @@ export function settle(promise: Promise<void>, callback: (error?: Error) => void
   )
 }
 
-/**
- * Destroys `source` if it is piped into a byte stream. Otherwise the first write() would throw asynchronously and crash
- * the process; this way the pipeline rejects.
- */
+/** Destroys `source` if it is piped into a byte stream. The error of the first write() would come late, and name no remedy. */
 export function rejectByteStream(source: Readable, target: NodeJS.WritableStream, remedy?: string): void {
   const { writableObjectMode } = target as { writableObjectMode?: boolean }
   if (writableObjectMode !== false) return

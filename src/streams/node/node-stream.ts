@@ -72,8 +72,8 @@ function prototypeFor(name: StreamClass): object {
   if (name !== 'Writable') mendOperators(members)
   if (name !== 'Writable') members['pipe']!.value = withCaughtWrites(members['pipe']!.value)
   if (name !== 'Writable') members['unpipe']!.value = withoutStaleWaits(members['unpipe']!.value)
-  // The destroy() that a Duplex inherits never calls back for queued writes.
-  if (name === 'Duplex') members['destroy']!.value = streams().Writable.prototype.destroy
+  // The destroy() that a Duplex or a Transform inherits never calls back for queued writes.
+  if (name !== 'Readable') members['destroy']!.value = streams().Writable.prototype.destroy
   if (name !== 'Readable') members['end']!.value = unlessDestroyed(members['end']!.value)
   const base = builtin('stream')[name === 'Duplex' ? 'Transform' : name]
   prototypes[name] = Object.create(base.prototype, members) as object

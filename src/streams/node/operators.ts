@@ -4,7 +4,7 @@
  */
 import type { Duplex, Readable } from 'node:stream'
 import { abortable, onAbort } from '../../util/abort.js'
-import { abortError } from './pipeline-failure.js'
+import { abortError, failPendingWrite } from './pipeline-failure.js'
 
 export type Operator = (this: Readable, ...args: unknown[]) => Readable
 type Stage = (input: AsyncIterable<unknown>, options: { signal: AbortSignal }) => unknown
@@ -13,6 +13,7 @@ type Stage = (input: AsyncIterable<unknown>, options: { signal: AbortSignal }) =
 export interface Composing {
   readonly Duplex: { from(stage: (input: AsyncIterable<unknown>) => unknown): Duplex }
   compose(source: Readable, stage: unknown): Duplex
+  finished(stream: unknown, callback: (error?: Error | null) => void): void
 }
 
 /** An operator checks its signal only between two values, so a pending read must fail in `source`. */
@@ -33,16 +34,26 @@ export function composeWith(streams: Composing): Operator {
   return function (stage, options) {
     const duplex = typeof stage === 'function' ? interruptible(stage as Stage, streams) : stage
     const stages = streams.compose(this, duplex)
-    const destroyStages = stages._destroy
-    const destroyAtOnce: Duplex['_destroy'] = (error, callback) => {
+    const { _destroy: destroyStages, readable: hasOutput } = stages
+    const last = Object(duplex).readable instanceof ReadableStream ? Object(duplex).readable : duplex
+    stages._destroy = (error, callback) => {
+      failPendingWrite(stages)
       destroyStages.call(stages, error, () => undefined)
-      callback(error)
+      last.destroy?.(error)
+      // Without an output that ends early, finished() would take a sink that is cut off for a success.
+      const isCutOff = !hasOutput && last.writableFinished === false && stages.listenerCount('error') > 0
+      callback(error ?? (isCutOff ? abortError(undefined) : null))
     }
-    stages._destroy = destroyAtOnce
 
-    // Its _final() reports success as soon as the last stage has closed, even with an error.
-    const final = stages._final
-    if (stages.writable) stages._final = callback => final.call(stages, () => callback(Object(duplex).errored))
+    // The original stops watching the last stage once that has all of its input, and its _final() ignores an error.
+    streams.finished(last, error => error && stages.destroy(error))
+    stages._final = callback => {
+      const input = this as Duplex
+      input.end()
+      streams.finished(last, callback)
+    }
+    // The input can also bypass the result, as in source.pipe(lines()).compose(stage).
+    this.once('finish', () => stages.end())
     // The source may have ended while the stage still works.
     const { signal } = Object(options)
     if (signal) failOnAbort(stages, signal)

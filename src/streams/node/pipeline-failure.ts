@@ -57,6 +57,17 @@ export function failPipelineAtOnce(stream: Writable, error: NodeJS.ErrnoExceptio
   }
 }
 
+/** For the _destroy() of a stream that defers a write until its output is read. Neither it nor later writes would call back. */
+export function failPendingWrite(stream: Writable): void {
+  const state: { writecb: OnDestroyed | null; onwrite(): void } = Reflect.get(stream, '_writableState')
+  const callback = state.writecb
+  if (callback === null) return
+  // An error for onwrite() would become that of the stream.
+  state.writecb = () =>
+    callback(stream.errored ?? namedError('Error', 'ERR_STREAM_DESTROYED', 'The stream was destroyed'))
+  builtin('process').nextTick(() => state.writecb && state.onwrite())
+}
+
 function isAwaited(stream: Writable): boolean {
   return !stream.writableFinished && stream.listenerCount('error') > 0
 }
