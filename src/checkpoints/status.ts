@@ -4,7 +4,6 @@ import type { StoredFailure } from '../common/backend/checkpoint-store.js'
 import { describeError, isError, WalError } from '../common/errors.js'
 import { ifCopied, type Position } from '../common/position.js'
 import type { ConsumerInfo } from '../common/types/consumers.js'
-import { show } from '../common/validate.js'
 
 /** `index` is given if the consumer is about to resume from that checkpoint. */
 export function foreignCheckpointError(location: string, index?: number): WalError {
@@ -19,12 +18,10 @@ const MESSAGE_LENGTH = 500
 /** Reduces a thrown value to strings that fit a checkpoint slot even if JSON escapes every character. */
 export function summarizeError(error: unknown): StoredFailure['error'] {
   const shorten = (text: unknown, length: number) => String(text).slice(0, length).toWellFormed()
-  const { code, message } = Object(error)
-  const hasText = typeof error === 'string' || typeof message === 'string'
-  const text = hasText ? describeError(error, MESSAGE_LENGTH) : show(error)
+  const { code } = Object(error)
   return {
     name: isError(error) ? shorten(error.name, 60) : 'Error',
-    message: shorten(text, MESSAGE_LENGTH),
+    message: shorten(describeError(error, MESSAGE_LENGTH), MESSAGE_LENGTH),
     ...(typeof code === 'string' && { code: shorten(code, 60) }),
   }
 }
