@@ -1,22 +1,14 @@
 // Runs the recipes for commands in child processes, with a driver in place of each "Usage" part.
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { transformSync } from 'rolldown/utils'
-import { beforeAll, expect, it, onTestFinished } from 'vitest'
+import { expect, it } from 'vitest'
 import { runNode } from '../helpers/process.js'
-import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
-import { recipeCode } from '../helpers/samples/programs.js'
-
-beforeAll(assertBuildIsFresh)
+import { programDirectory } from '../helpers/program.js'
+import { recipeCode, writeProgram } from '../helpers/samples/programs.js'
 
 /** Returns a function that runs the recipe and a driver, always in the same directory, and parses what it prints. */
 function recipe(name: string, edit = (code: string) => code) {
   const code = edit(recipeCode(name))
-
-  // Inside the repository, so that the imports resolve.
-  mkdirSync(fromRoot('build'), { recursive: true })
-  const cwd = mkdtempSync(fromRoot('build/command-recipe-'))
-  onTestFinished(() => rmSync(cwd, { recursive: true }))
+  const cwd = programDirectory()
 
   return async (driver: string) => {
     const killed = `
@@ -24,8 +16,8 @@ function recipe(name: string, edit = (code: string) => code) {
       const result = await (async () => { ${driver} })()
       writeSync(1, JSON.stringify(result ?? null))
       process.kill(process.pid, 'SIGKILL')`
-    writeFileSync(join(cwd, 'recipe.mjs'), transformSync('recipe.ts', code + killed).code)
-    const { ended, output } = await runNode(['recipe.mjs'], { cwd, timeoutMs: 100_000 })
+    const script = join(writeProgram(code + killed), 'main.mjs')
+    const { ended, output } = await runNode([script], { cwd, timeoutMs: 100_000 })
     expect(ended, output).toBe('SIGKILL')
     // Recovery warns on stderr.
     return JSON.parse(output.slice(output.lastIndexOf('\n') + 1))

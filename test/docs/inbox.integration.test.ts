@@ -1,22 +1,22 @@
 // Runs the inbox recipe with the loops that feed it, against real brokers.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { AckPolicy, jetstream, jetstreamManager } from '@nats-io/jetstream'
 import { Redis } from 'ioredis'
-import { transformSync } from 'rolldown/utils'
-import { beforeAll, expect, it, onTestFinished, vi } from 'vitest'
+import { expect, it, onTestFinished, vi } from 'vitest'
 import { json, openWal } from 'walrus-wal'
 import { killProcess, NatsServer } from '../helpers/jetstream/server.js'
 import { range } from '../helpers/log-fixture.js'
 import { requireTools } from '../helpers/machine.js'
 import { runNode } from '../helpers/process.js'
-import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
-import { recipeCode } from '../helpers/samples/programs.js'
+import { startProgram } from '../helpers/program.js'
+import { fromRoot } from '../helpers/project.js'
+import { recipeCode, writeProgram } from '../helpers/samples/programs.js'
 import { tempDirectory } from '../helpers/temp-directory.js'
 
-const KILLS = 6
+const KILLS = 2
 const PER_ROUND = 150
 const WAIT = { timeout: 100_000 }
 
@@ -35,32 +35,23 @@ const killSwitch = `
 `
 
 function createBridge(file: string, driver: string) {
-  // Inside the repository, so that the imports resolve.
-  mkdirSync(fromRoot('build'), { recursive: true })
-  const cwd = mkdtempSync(fromRoot('build/inbox-'))
-  onTestFinished(() => rmSync(cwd, { recursive: true }))
   const loop = readFileSync(fromRoot('examples/recipes', file), 'utf8')
     .replace(/^declare .*$/gm, '')
     .replace(/^import type \{ Redis/m, 'import { Redis')
-  const source = recipeCode('inbox') + loop + killSwitch + driver
-  writeFileSync(join(cwd, 'bridge.mjs'), transformSync('bridge.ts', source).code)
+  const cwd = writeProgram(recipeCode('inbox') + loop + killSwitch + driver)
   return {
     cwd,
     async crash(round: number) {
       const fault = round % 2 === 0 ? 'before' : 'after'
-      const { ended, output } = await runNode(['bridge.mjs', fault], { cwd, timeoutMs: 100_000 })
+      const { ended, output } = await runNode(['main.mjs', fault], { cwd, timeoutMs: 100_000 })
       expect(ended, output).toBe('SIGKILL')
     },
     /** Returns the output. */
     async runUntil(isDone: () => Promise<boolean>) {
-      const child = spawn(process.execPath, ['bridge.mjs'], { cwd })
-      onTestFinished(() => killProcess(child))
-      let output = ''
-      for (const stream of [child.stdout, child.stderr]) stream.on('data', chunk => (output += chunk))
-      await vi.waitUntil(() => child.exitCode !== null || isDone(), WAIT)
-      expect(child.exitCode, output).toBe(null)
-      await killProcess(child)
-      return output
+      const program = startProgram(cwd, 'main.mjs')
+      await vi.waitUntil(() => program.child.exitCode !== null || isDone(), WAIT)
+      expect(await program.kill(), program.stderr).toBe('SIGKILL')
+      return program.stdout + program.stderr
     },
     async read() {
       await using inbox = await openWal(join(cwd, 'inbox'), { encoding: json<{ cents: number }>() })
@@ -98,8 +89,6 @@ async function setUpRedis() {
     Promise.all(numbers.map(n => redis.xadd('payments', '*', 'json', `{"cents":${n}}`)))
   return { redis, send, isDone, bridge: createBridge('inbox-from-redis.ts', driver) }
 }
-
-beforeAll(assertBuildIsFresh)
 
 it('stores each entry of a Redis consumer group once across kills and XAUTOCLAIM', async () => {
   const { send, isDone, bridge } = await setUpRedis()

@@ -2,13 +2,12 @@
  * Runs the recipes and the ingestion guide's import in child processes. Each "Usage" part is replaced by a driver that
  * brings the log to `count` items and prints what the recipe made of them.
  */
-import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { transformSync } from 'rolldown/utils'
-import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import { runNode } from '../helpers/process.js'
-import { assertBuildIsFresh, fromRoot } from '../helpers/project.js'
-import { recipeCode } from '../helpers/samples/programs.js'
+import { fromRoot } from '../helpers/project.js'
+import { recipeCode, writeProgram } from '../helpers/samples/programs.js'
 
 const ingestion = readFileSync(fromRoot('docs/guides/exactly-once-ingestion.md'), 'utf8').split(/^## /m)
 const [, importer] = /```ts\n(.*?)\/\/ Usage/s.exec(
@@ -102,15 +101,10 @@ const harness = `
   })`
 
 function setup(recipe: keyof typeof drivers, driver = drivers[recipe]) {
-  // Inside the repository, so that 'walrus-wal' resolves.
-  mkdirSync(fromRoot('build'), { recursive: true })
-  const cwd = mkdtempSync(fromRoot('build/recipe-'))
-  onTestFinished(() => rmSync(cwd, { recursive: true }))
-  const { code } = transformSync('recipe.ts', sources[recipe].replace("'walrus-wal'", "'./harness.mjs'") + driver)
-  writeFileSync(join(cwd, 'recipe.mjs'), code)
+  const cwd = writeProgram(sources[recipe].replace("'walrus-wal'", "'./harness.mjs'") + driver)
   writeFileSync(join(cwd, 'harness.mjs'), harness)
   const run = async (count: number, fault = 'none') => {
-    const { ended, output } = await runNode(['--no-warnings', 'recipe.mjs', String(count), fault], {
+    const { ended, output } = await runNode(['--no-warnings', 'main.mjs', String(count), fault], {
       cwd,
       timeoutMs: 60_000,
     })
@@ -119,8 +113,6 @@ function setup(recipe: keyof typeof drivers, driver = drivers[recipe]) {
   }
   return { cwd, run }
 }
-
-beforeAll(assertBuildIsFresh)
 
 describe.each(Object.keys(drivers) as (keyof typeof drivers)[])('%s', recipe => {
   it('loses and duplicates nothing after a rejected append and a second run', async () => {
