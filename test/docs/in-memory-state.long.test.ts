@@ -7,7 +7,7 @@ import { Random } from '../../src/extensions/testing/simulation/random.js'
 import { command, json, openWal, snapshotStore, type Wal, WalError, type WalOptions } from '../../src/index.js'
 import { readProjectFile } from '../helpers/project-files.js'
 import { IS_SOAK } from '../helpers/tier.js'
-import { turns } from '../helpers/waiting.js'
+import { turns, walError } from '../helpers/waiting.js'
 
 type Posting = { id: string; words: string[] }
 interface SearchIndex {
@@ -183,6 +183,32 @@ it('never answers from inside an atomic batch, during its write or just after a 
     expect([...counts]).toEqual([start * BATCH_SIZE, (start + 1) * BATCH_SIZE])
     await app.close()
   }
+})
+
+it('recovers without its newest snapshot, and does not start on a trimmed log without any', async () => {
+  const disk = new SimulatedFileSystem()
+  const folder = '/log/snapshots/words'
+  const snapshots = () => disk.listSync(folder).filter(name => name.endsWith('.snapshot'))
+  const damage = (name: string) => disk.place(`${folder}/${name}`, disk.contents(`${folder}/${name}`).subarray(0, 50))
+  // The first damaged snapshot is the only one.
+  for (const [stored, goal] of [
+    [0, 12],
+    [12, 47],
+    [47, 82],
+  ] as const) {
+    const app = await startIndex(disk)
+    expect(app.search('tea')).toHaveLength(stored)
+    for (let id = stored + 1; id <= goal; id++) {
+      await app.add(`${id}`, 'tea')
+      if (id % 10 === 0) await app.snapshot()
+    }
+    await app.close()
+    damage(snapshots().sort().at(-1)!)
+  }
+
+  for (const name of snapshots()) damage(name)
+  // The second start would get WAL_LOCKED if the first had left the log open.
+  for (const _ of [1, 2]) await walError(startIndex(disk), 'WAL_TRUNCATED')
 })
 
 it('needs no more space than three snapshots after a kill or power cut at any step of a snapshot', async () => {

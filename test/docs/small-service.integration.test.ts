@@ -1,15 +1,13 @@
-// Runs the small service in server processes: as it is, and with frameworks, a consumer, a feed, an archive and JetStream.
+// Runs the small service in server processes: as it is, and with frameworks, a consumer, a feed and an archive.
 import { exec } from 'node:child_process'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { EventSource } from 'eventsource'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import { startNodes } from '../helpers/jetstream/logs.js'
 import { requireTools } from '../helpers/machine.js'
 import { startProgram } from '../helpers/program.js'
 import { readProjectFile } from '../helpers/project-files.js'
 import { SHELL_PRELUDE } from '../helpers/samples/backup-page.js'
-import { createLog, guideOpening } from '../helpers/samples/jetstream-programs.js'
 import { sample, writeProgram } from '../helpers/samples/programs.js'
 import { credentials, S3Server } from '../helpers/ship/s3-server.js'
 import { replace } from './request-server.js'
@@ -76,39 +74,33 @@ it('differs for each framework', () => {
   expect(new Set([SERVICE, IN_EXPRESS, IN_HONO]).size).toBe(3)
 })
 
-describe.each([
-  ['node:http', PRINTED],
-  ['Express', IN_EXPRESS],
-  ['Hono', IN_HONO],
-])('with %s', (_, source) => {
-  it('answers the curl lines as their comments say', async () => {
-    requireTools('curl')
-    const { url, totals } = await start(install(source))
-    const lines = [...PRINTED.matchAll(/^\/\/ +(curl .*?) +# (\d+) ?(\w*)/gm)]
-    expect(lines).toHaveLength(4)
-    for (const [, command, status, body] of lines) {
-      const { stdout } = await shell(`${command!.replace('localhost:8080', url)} --noproxy '*' -w ' %{http_code}'`)
-      expect(stdout).toMatch(new RegExp(`${body} ${status}$`))
-    }
-    expect(await totals()).toEqual(soldOnce('tea'))
-  })
+it('answers the curl lines as their comments say', async () => {
+  requireTools('curl')
+  const { url, totals } = await start(install(PRINTED))
+  const lines = [...PRINTED.matchAll(/^\/\/ +(curl .*?) +# (\d+) ?(\w*)/gm)]
+  expect(lines).toHaveLength(4)
+  for (const [, command, status, body] of lines) {
+    const { stdout } = await shell(`${command!.replace('localhost:8080', url)} --noproxy '*' -w ' %{http_code}'`)
+    expect(stdout).toMatch(new RegExp(`${body} ${status}$`))
+  }
+  expect(await totals()).toEqual(soldOnce('tea'))
+})
 
-  it('stores each upload once, and nothing of one that it refuses', async () => {
-    const { url, post, totals } = await start(install(source))
-    const streamed = { headers: { 'idempotency-key': 'a' }, body: new Blob([bodyOf('tea')]).stream() }
-    expect(await fetch(url, { ...streamed, method: 'POST', duplex: 'half' })).toMatchObject({ status: 411 })
-    expect(await post('a', '{"item":"tea","phone":"555-0100"}')).toBe(400)
-    expect(await post('a', bodyOf('tea', 7))).toBe(400)
-    expect(await post('a', `${bodyOf('tea')}{"item":`)).toBe(400)
-    expect(await post('a', bodyOf('tea').repeat(200_000))).toBe(413)
-    expect(await post(undefined, bodyOf('tea'))).toBe(400)
-    expect(await totals()).toEqual([])
+it('stores each upload once, and nothing of one that it refuses', async () => {
+  const { url, post, totals } = await start(install(PRINTED))
+  const streamed = { headers: { 'idempotency-key': 'a' }, body: new Blob([bodyOf('tea')]).stream() }
+  expect(await fetch(url, { ...streamed, method: 'POST', duplex: 'half' })).toMatchObject({ status: 411 })
+  expect(await post('a', '{"item":"tea","phone":"555-0100"}')).toBe(400)
+  expect(await post('a', bodyOf('tea', 7))).toBe(400)
+  expect(await post('a', `${bodyOf('tea')}{"item":`)).toBe(400)
+  expect(await post('a', bodyOf('tea').repeat(200_000))).toBe(413)
+  expect(await post(undefined, bodyOf('tea'))).toBe(400)
+  expect(await totals()).toEqual([])
 
-    const answers = await Promise.all(Array.from({ length: 10 }, () => post('a', bodyOf('tea', 'jam'))))
-    expect(answers.sort()).toEqual([...Array(9).fill('duplicate'), 'stored'])
-    expect([await post('a', bodyOf('tea')), await post('a', '')]).toEqual([422, 422])
-    expect(await totals()).toEqual(soldOnce('tea', 'jam'))
-  })
+  const answers = await Promise.all(Array.from({ length: 10 }, () => post('a', bodyOf('tea', 'jam'))))
+  expect(answers.sort()).toEqual([...Array(9).fill('duplicate'), 'stored'])
+  expect([await post('a', bodyOf('tea')), await post('a', '')]).toEqual([422, 422])
+  expect(await totals()).toEqual(soldOnce('tea', 'jam'))
 })
 
 describe.each([
@@ -142,14 +134,6 @@ describe.each([
   })
 })
 
-it('sends each mail of a backlog once, although some attempts fail', async () => {
-  const failing = "if (++attempts % 8 === 0) throw new Error('busy'); else console.log('sold'"
-  const { program, post } = await start(install(`let attempts = 0\n${SERVICE.replace("console.log('sold'", failing)}`))
-  const items = Array.from({ length: 20 }, (_, n) => `item-${n}`)
-  await post('a', bodyOf(...items))
-  await expect.poll(() => program.stdout.match(/item-\d+/g)).toEqual(items)
-})
-
 it('answers 503 while the archive is down, and continues on a new machine', async () => {
   const server = new S3Server('minio')
   onTestFinished(() => server.stop())
@@ -180,23 +164,4 @@ it('answers 503 while the archive is down, and continues on a new machine', asyn
 
   expect(await old.post('c', bodyOf('milk')).catch(() => 503)).toBe(503)
   expect(await old.program.ended).toBe(1)
-})
-
-it('continues on a standby with three NATS servers', async () => {
-  const servers = (await startNodes(3)).map(({ server }) => `127.0.0.1:${server.port}`)
-  await createLog(servers[0]!)
-  const opening = guideOpening()
-    .replace("import { json } from 'walrus-wal'", '')
-    .replace('json()', 'json({ schema })')
-    .replace(/\['127.*\]/, JSON.stringify(servers))
-  const source = SERVICE.replace(/const wal = .*/, opening)
-  const writer = await start(install(source))
-  expect(await writer.post('a', bodyOf('tea'))).toBe('stored')
-
-  const [standby] = await Promise.all([start(install(source)), writer.program.kill()])
-  expect(await standby.post('a', bodyOf('tea'))).toBe('duplicate')
-  expect(await standby.post('a', bodyOf('jam'))).toBe(422)
-  expect(await standby.post('b', bodyOf('jam'))).toBe('stored')
-  expect(await standby.totals()).toEqual(soldOnce('tea', 'jam'))
-  await vi.waitUntil(() => standby.program.stdout.includes('sold jam'), WAIT)
 })

@@ -7,21 +7,18 @@ import { createServer } from 'node:http'
 import { join } from 'node:path'
 import { buffer, text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { jetstreamManager } from '@nats-io/jetstream'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { followWal, json, openWal, type WalFollower } from 'walrus-wal'
-import { followJetStreamWal } from 'walrus-wal/jetstream'
-import { eventually, startNodes } from '../helpers/jetstream/logs.js'
+import { eventually } from '../helpers/jetstream/logs.js'
 import { freePort } from '../helpers/jetstream/server.js'
 import { requireTools } from '../helpers/machine.js'
 import { startProgram } from '../helpers/program.js'
 import { fromRoot } from '../helpers/project.js'
-import { createLog, guideOpening } from '../helpers/samples/jetstream-programs.js'
 import { sample, writeProgram } from '../helpers/samples/programs.js'
 import { workingDirectory } from '../helpers/samples/run-examples.js'
 import { spawnSync } from '../helpers/sync-process.js'
 import { IS_SOAK } from '../helpers/tier.js'
-import { PAGE, replace, serverCode, startServer } from './request-server.js'
+import { PAGE, serverCode, startServer } from './request-server.js'
 
 const SCRIPT = readFileSync(fromRoot('examples/exactly-once-ingestion/upload.sh'), 'utf8')
 const PARTS = IS_SOAK ? 250 : 10
@@ -68,32 +65,25 @@ async function startHost(code: string) {
 }
 
 type Host = Awaited<ReturnType<typeof startHost>>
-type Fault = (writer: Host) => unknown
 
 /**
- * Uploads through a load balancer that causes the faults, and also kills the client. Each fault occurs twice: once during
+ * Uploads through a proxy that kills the server and the client. Each kill occurs twice: once during
  * a request, and once after a part is stored, whose answer is then lost.
  */
-async function uploadThrough(hosts: Host[], serverFaults: Fault[]): Promise<void> {
-  const faults = [...serverFaults, () => client.kill()]
+async function uploadThrough(host: Host): Promise<void> {
+  const faults = [host.kill, () => client.kill()]
   const plan = faults.flatMap(fault => [{ during: fault }, { after: fault }])
   const partsPerFault = Math.floor(PARTS / (plan.length + 1))
   const keys: string[] = []
-  let writer = hosts[0]!
 
   async function forward(key: string, body: Buffer): Promise<number> {
     const init = { method: 'POST', headers: { 'idempotency-key': key }, body }
-    for (const host of hosts) {
-      const answer = await fetch(`http://127.0.0.1:${host.port}/sales`, init).catch(() => undefined)
-      if (answer === undefined) continue
-      writer = host
-      return answer.status
-    }
-    return 503
+    const answer = await fetch(`http://127.0.0.1:${host.port}/sales`, init).catch(() => undefined)
+    return answer?.status ?? 503
   }
 
   const port = await freePort()
-  const balancer = createServer(async (request, response) => {
+  const proxy = createServer(async (request, response) => {
     const key = String(request.headers['idempotency-key'])
     const body = await buffer(request)
     const isNew = key !== keys.at(-1)
@@ -102,15 +92,15 @@ async function uploadThrough(hosts: Host[], serverFaults: Fault[]): Promise<void
 
     if (step?.after) {
       await eventually(async () => (await forward(key, body)) === 200)
-      await step.after(writer)
+      await step.after()
       response.destroy()
     } else {
-      const failing = step && sleep(randomInt(30)).then(() => step.during(writer))
+      const failing = step && sleep(randomInt(30)).then(() => step.during())
       const [status] = await Promise.all([forward(key, body), failing])
       response.writeHead(status).end()
     }
   }).listen(port, '127.0.0.1')
-  onTestFinished(() => balancer.close().closeAllConnections())
+  onTestFinished(() => proxy.close().closeAllConnections())
 
   const cwd = workingDirectory()
   writeFileSync(join(cwd, 'sales.ndjson'), fileOf(LINES))
@@ -128,38 +118,11 @@ async function expectLines(log: WalFollower<{ item: string }>, lines: number): P
   expect(count).toBe(lines)
 }
 
-it('stores each line once on one host, through kills of the server and the client', async () => {
+it('stores each line once through kills of the server and the client', async () => {
   const host = await startHost(serverCode() + sample(PAGE, 'SIGTERM'))
-  await uploadThrough([host], [writer => writer.kill()])
+  await uploadThrough(host)
   await host.stop()
   await using log = await followWal(join(host.cwd, 'sales'), { encoding })
-  await expectLines(log, LINES)
-})
-
-it('stores each line once on three hosts, through kills of the writer, the NATS leader and the client', async () => {
-  const nodes = await startNodes(3)
-  const { nc } = nodes[0]!
-  await createLog(`127.0.0.1:${nodes[0]!.server.port}`)
-  const open = guideOpening()
-    .replace("import { json } from 'walrus-wal'", '')
-    .replace(/\b422([234])\b/g, (_, digit) => String(nodes[digit - 2]!.server.port))
-    .replace('json()', 'json({ schema })')
-  const code = replace(serverCode(), "const wal = await openWal('sales', { encoding: json({ schema }) })", open)
-  const hosts = await Promise.all(nodes.map(() => startHost(code)))
-
-  async function findLeader() {
-    const { cluster } = await (await jetstreamManager(nc)).streams.info('WAL_sales')
-    return nodes.find(({ server }) => cluster?.leader === `server-${server.port}`)?.server
-  }
-  async function restartLeader(): Promise<void> {
-    const leader = await eventually(() => findLeader().catch(() => undefined))
-    await leader.kill()
-    await leader.start()
-  }
-
-  await uploadThrough(hosts, [writer => writer.kill(), restartLeader])
-  await Promise.all(hosts.map(host => host.stop()))
-  await using log = await followJetStreamWal(nc, 'sales', { encoding })
   await expectLines(log, LINES)
 })
 

@@ -16,7 +16,8 @@ import { range } from '../helpers/log-fixture.js'
 import { HAS_SQLITE } from '../helpers/platform.js'
 import { compileExamples } from '../helpers/samples/compile-examples.js'
 import { importExample, runUntilKilled, workingDirectory, writeWorkload } from '../helpers/samples/run-examples.js'
-import { type Message, writeSensorProgram } from './sensor.js'
+
+type Message = { readings: { data: { number: number } }[] } | { lost: { firstIndex: number; lastIndex: number } }
 
 const sum = (numbers: number[]) => numbers.reduce((total, number) => total + number, 0)
 
@@ -138,7 +139,18 @@ it.each(['pause', 'drop-oldest'])(
   'sensor-buffer delivers or reports every reading of a full buffer: %s',
   async whenFull => {
     const count = 5000
-    const program = writeSensorProgram(compiled)
+    // A reading's number equals its index, so that the sink can find gaps. The kill comes when the buffer is full.
+    const workload = `
+      const [directory, url, whenFull, last] = process.argv.slice(2)
+      console.error = () => {} // The example prints each retry.
+      async function* sensor(first) {
+        for (let number = first; number <= Number(last); number++) yield { number, samples: Array(100).fill(number % 1000) }
+      }
+      const wal = await openBuffer(directory, whenFull)
+      for (const event of ['pause', 'drop']) wal.on(event, () => report(event))
+      await forward(sensor(wal.lastIndex + 1), wal, url)
+      await wal.close()`
+    const program = writeWorkload(compiled, 'store-and-forward/sensor-buffer', workload)
     const sink = await startSink(() => 503)
     const args = [workingDirectory(), sink.url, whenFull, `${count}`]
     await runUntilKilled(program, args, 1)

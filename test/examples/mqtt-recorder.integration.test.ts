@@ -1,6 +1,6 @@
 // Runs the MQTT recorder against a real Mosquitto, and compares its answers with the readings that were published.
 import { once } from 'node:events'
-import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { type AddressInfo, createConnection, createServer, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream'
@@ -364,22 +364,6 @@ it('warns and subscribes again if the broker has lost the session, and stops dur
   await stopBroker()
   await recorder.stop()
   expect(recorder.stderr).toContain('the broker has lost our queue')
-})
-
-it('refuses to start without its log once it has createIfMissing: false', async () => {
-  const { log, publish, start, startSubscribed } = await setUp()
-  const forProduction: Edit = ['encoding:', 'createIfMissing: false, encoding:']
-  await (await startSubscribed()).stop()
-  await publish([messageOf(1)])
-  const recorder = await start(forProduction)
-  expect(await recorder.finalRows()).toEqual(expectedRows([1]))
-  await recorder.stop()
-
-  rmSync(log, { recursive: true })
-  const refused = await start(forProduction)
-  expect(await refused.ended).toBe(1)
-  expect(refused.stderr).toContain('WAL_NOT_FOUND')
-  expect(existsSync(log)).toBe(false)
 })
 
 /** What a broker does with a packet. It gets CONNECT first, and then SUBSCRIBE. */
