@@ -44,6 +44,7 @@ test.each<[string, object, unknown, unknown?]>([
   ['another kind of event', z.array(events), [{ type: 'a' }, { type: 'unknown' }]],
   ['a union without tags', z.union([O({ a: n }), O({ b: n, fee })]), { b: 1 }, { b: 1, ...FEE }],
   ['a union of versions', z.union([O({ a: n, b: n, fee }), O({ a: n })]), { a: 1, b: 1 }, { a: 1, b: 1, ...FEE }],
+  ['a union with a new required field', z.union([O({ a: n }), O({ b: n, c: n, fee })]), { b: 1 }, { b: 1, ...FEE }],
   ['an ambiguous union', z.union([O({ a: n }), O({ a: n, fee })]), { a: 1 }],
   ['a retired value', O({ a: z.enum(['new']), fee }).nullable(), { a: 'old' }, { a: 'old', ...FEE }],
   ['a required field', O({ a: n }), {}],

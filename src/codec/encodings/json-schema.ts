@@ -69,10 +69,10 @@ export function createWalk<Field>(
     if (fields.length + children.length + parts.length === 0 && !item && !other) return undefined
 
     return (value, onField) => {
-      if (!isObject(value) || !isOfType(node, value)) return
-      for (const { key, walk } of children) walk!(value[key], onField)
-      for (const field of fields) onField(value, field)
-      for (const part of parts) part(value, onField)
+      if (!isObject(value)) return
+      for (let i = 0; i < children.length; i++) children[i]!.walk!(value[children[i]!.key], onField)
+      if (!Array.isArray(value)) for (let i = 0; i < fields.length; i++) onField(value, fields[i]!)
+      for (let i = 0; i < parts.length; i++) parts[i]!(value, onField)
       if (item && Array.isArray(value)) for (let i = prefixItems.length; i < value.length; i++) item(value[i], onField)
       if (other) for (const key in value) if (!Object.hasOwn(properties, key)) other(value[key], onField)
     }
@@ -110,7 +110,8 @@ function unionWalk<Field>(nodes: SchemaNode[], walks: (Walk<Field> | undefined)[
     if (!isObject(value)) return
     if (tag !== undefined && value[tag] !== undefined) return tagged.get(value[tag])?.(value, onField)
     let fitting = branches.filter(({ node }) => isOfType(node, value) && hasTags(node, value))
-    if (fitting.length > 1) fitting = fitting.filter(({ node }) => hasRequired(node, value))
+    const complete = fitting.length > 1 ? fitting.filter(({ node }) => hasRequired(node, value)) : []
+    if (complete.length > 0) fitting = complete
     if (fitting.length > 1) fitting = fitting.filter(({ node }) => allowsNames(node, value))
     if (fitting.length === 1) fitting[0]!.walk?.(value, onField)
   }

@@ -7,7 +7,7 @@ import { mayBeFromClock } from './generated.js'
 import { createWalk, isLeaf, type OnField, type SchemaNode, type Walk } from './json-schema.js'
 import { asJson, attempt, copyOf, differences, isContainer, isSame, valueAt } from './json-tree.js'
 
-type Default = { readonly key: string; readonly value: unknown }
+type Default = { readonly id: number; readonly key: string; readonly value: unknown }
 export type Defaults = Walk<Default> | undefined
 type Upcast = (stored: unknown, entry: EntryMetadata) => unknown
 
@@ -31,6 +31,7 @@ export function requiredFieldsOf(schema: StandardSchema<unknown>): Walk<string> 
 /** Visits the fields that have a constant default. */
 export function defaultsOf(schema: StandardSchema<unknown>): Defaults {
   const root = outputOf(schema)
+  let count = 0
   let unsteady: Set<unknown> | undefined
   return createWalk(root, (key, forms, isRequired) => {
     const node = forms.find(form => form.default !== undefined)
@@ -39,7 +40,7 @@ export function defaultsOf(schema: StandardSchema<unknown>): Defaults {
     unsteady ??= nodesThatChange(root, schema)
     const value = node.default
     const isConstant = !unsteady.has(node) && !mayBeFromClock(value)
-    return isConstant && isAsRead(node) ? { key, value } : undefined
+    return isConstant && isAsRead(node) ? { id: count++, key, value } : undefined
   })
 }
 
@@ -74,14 +75,13 @@ export function withDefaults(
   }
   if (defaults === undefined) return upcast(stored, entry)
 
-  const wasStored = new Map<Default, boolean>()
+  const wasStored: boolean[] = []
   defaults(stored, (parent, field) => {
-    wasStored.set(field, parent[field.key] !== undefined && wasStored.get(field) !== false)
+    wasStored[field.id] = parent[field.key] !== undefined && wasStored[field.id] !== false
   })
   const record = upcast(stored, entry)
   defaults(record, (parent, field) => {
-    if (parent[field.key] !== undefined || wasStored.get(field)) return
-    if (isContainer(parent) && Object.isExtensible(parent)) fill(parent, field)
+    if (!wasStored[field.id] && isContainer(parent) && Object.isExtensible(parent)) fill(parent, field)
   })
   return record
 }
