@@ -39,12 +39,12 @@ function logOf(postings: Posting[], firstIndex: number): PostingLog {
   return log
 }
 
-function store(log: PostingLog, firstIndex: number, lastIndex: number, erasures = 2): StoredKeyTable {
-  const identity = { salt: 'ab'.repeat(16), commitCrc: 1, erasures: 2, firstIndex, lastIndex }
+function store(log: PostingLog, firstIndex: number, lastIndex: number): StoredKeyTable {
+  const identity = { salt: 'ab'.repeat(16), commitCrc: 1, erasures: 0, firstIndex, lastIndex }
   const memtable = new KeyMemtable(log, firstIndex)
   const file = Buffer.alloc(memtable.maxEncodedBytes(lastIndex))
   for (const step of memtable.encode(identity)) if (step !== undefined) file.set(step.bytes, step.position)
-  return new StoredKeyTable({ ...identity, erasures }, readerOf(file))
+  return new StoredKeyTable(identity, readerOf(file))
 }
 
 function contentOf(table: KeyTable | undefined): Record<string, number[][]> {
@@ -134,10 +134,4 @@ describe('MergedFilter', () => {
     expect(covered.map(list => filter.covers(list))).toEqual([true, true])
     expect(others.filter(list => filter.covers(list))).toEqual([])
   })
-})
-
-it('a table is stale if it knows more erasures than the log, which was then restored', () => {
-  const log = logOf(history(1, 1, 50), 1)
-  expect(store(log, 1, 50, 4).lastIndex).toBeGreaterThan(0)
-  expect(() => store(log, 1, 50, 0)).toThrow('does not match')
 })

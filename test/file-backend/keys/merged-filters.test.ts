@@ -79,10 +79,13 @@ it('deletes a filter with its segment, and finds the keys of both histories afte
   expect(filtersIn(fs).map(name => Number.parseInt(name, 10))).not.toContain(2)
 })
 
-it('ignores a filter from after an erasure once the earlier files are restored', async () => {
+it.each([
+  ['filter', /\.(wal|keys|idx)$|^(manifest|watermark)$/],
+  ['table', /\.(wal|idx)$|^(manifest|watermark)$/],
+])('ignores a %s from after an erasure once the earlier files are restored', async (_, restoredNames) => {
   const fs = new SimulatedFileSystem()
   await writeSegments(fs, 4)
-  const files = () => fs.listSync(directory).filter(name => /\.(wal|keys|idx)$|^(manifest|watermark)$/.test(name))
+  const files = () => fs.listSync(directory).filter(name => restoredNames.test(name))
   const backup = files().map(name => [name, Buffer.from(fs.contents(`${directory}/${name}`))] as const)
   {
     await using wal = await openLog(fs)
