@@ -38,3 +38,21 @@ test('a typed stream still fits where Node.js expects a Writable', () => {
   }
   expectTypeOf(typed).toBeFunction()
 })
+
+test('uniqueBy gets the fields of the input, and newestBy those that a reader gets', () => {
+  type Input = { Shop: string; number: unknown; time: unknown; region?: string }
+  type Output = { shop: string; number: number; time: Date; region: string }
+  const typed = <T>(wal: Wal<Output, Input>, generic: Wal<T>, idOf: (record: T) => string) => {
+    wal.writable({ uniqueBy: row => [row.Shop, row.number, row.time, row.region ?? null], newestBy: row => row.shop })
+    wal.writable({ input: 'entry', uniqueBy: ({ data }) => data.number, newestBy: row => row.time })
+    generic.writable({ uniqueBy: idOf, newestBy: idOf })
+
+    // @ts-expect-error
+    wal.writable({ uniqueBy: row => row.shop })
+    // @ts-expect-error
+    wal.writable({ uniqueBy: row => [row.Shop, row.region] })
+    // @ts-expect-error
+    wal.writable({ uniqueBy: row => row.Shop, newestBy: row => row.Shop })
+  }
+  expectTypeOf(typed).toBeFunction()
+})

@@ -150,8 +150,20 @@ export interface InvalidChunkOptions<Chunk> {
 
 type IdPart = string | number | boolean | Date | null
 
-/** The options whose functions receive one record of a stream. */
-interface RecordOptions<Chunk, Converted, Data = Chunk & Converted> {
+type Leaf = string | number | bigint | boolean | null | undefined | readonly unknown[]
+
+/**
+ * `uniqueBy` gets the fields of the input, with the names and types of `In`. Where `In` is unknown, as with `z.coerce`,
+ * this adds the type of the stored value. Neither parameter may follow `extends`, or `Wal` would lose its variance.
+ */
+type StoredTypes<In, Out> = [In] extends [Leaf]
+  ? unknown
+  : [In] extends [Leaf | object]
+    ? { [Key in keyof In]: StoredTypes<In[Key], (Out & Record<Key, unknown>)[Key]> }
+    : Out | (Out extends Date ? string : never)
+
+/** The options whose functions receive one record of a stream. `Read` is that record as a reader gets it. */
+interface RecordOptions<Chunk, Read, Data = Read> {
   producer?: StreamProducerOptions<Chunk> | undefined
   /**
    * Starts a segment whenever its result for a record changes. Not with `'batch'`.
@@ -173,24 +185,25 @@ interface RecordOptions<Chunk, Converted, Data = Chunk & Converted> {
    * only once its first copy is durable. A known id with other data is `WAL_MISMATCH`, which fails the stream or goes
    * to `onInvalid`.
    *
-   * For several fields, return a list, whose JSON is the key. A part may be null, but not undefined.
+   * An id is a string of 1 to 255 bytes, an integer, or a list, whose JSON is the key. A part of a list may be null, but
+   * not undefined. If the function throws or returns anything else, the stream fails, also with `onInvalid`. `7` and `'7'`
+   * are the same id, except in a list.
    *
-   * The id comes from the record's own fields, each with the value that the schema stores. If one differs, the function
-   * also gets the record as it was written, so it must keep no state. If it throws, or returns anything but a list, an
-   * integer or a string of 1 to 255 bytes, the stream fails, also with `onInvalid`. `7` and `'7'` are the same id, and so
-   * are two spellings that the schema makes equal. Pass the stored one to `deleteKey()`.
+   * It gets the fields of the input, without defaults, each with the value that the schema stores. If one differs, it also
+   * gets the record as it was written, so it must keep no state. Two spellings that the schema makes equal are one id.
+   * Pass the stored one to `deleteKey()`.
    *
    * Data is compared by value, as the log stores it, without headers. `truncateAfter()` and `reset()` take ids back. A
    * shared log, `retention.deleteConsumed` and `appendTo()` on JetStream refuse the option with `WAL_INVALID_OPTION`.
    * @see `docs/reference/semantics.md#unique-records`
    */
-  uniqueBy?: ((chunk: Chunk & Converted) => string | number | bigint | readonly IdPart[]) | undefined
+  uniqueBy?: ((chunk: Chunk & StoredTypes<Chunk, Read>) => string | number | bigint | readonly IdPart[]) | undefined
   /**
    * Returns a record's revision or the time of its last change, so that `uniqueBy` stores corrections.
    *
-   * It gets two records with one id and other data, as a reader does. To check a revision, it can also get a record as
-   * it was written. An older record is skipped. A newer one is the
-   * key's next entry, whose `replaces` a view passes to `undo`. If neither is newer, that is `WAL_MISMATCH`.
+   * It gets a record as a reader does. An older record is skipped. A newer one is the key's next entry, whose `replaces`
+   * a view passes to `undo`. If neither is newer, other data is `WAL_MISMATCH`. To check a revision, the stream also tries
+   * the function on the record as it was written, and ignores an exception of that call.
    *
    * A string must be digits or ISO 8601, or the record is invalid. No value counts as the oldest. Comparing a time with a
    * number above 0 is a TypeError, and so is a revision that the schema generates. A key that has an entry from
@@ -219,10 +232,10 @@ interface RecordOptions<Chunk, Converted, Data = Chunk & Converted> {
 }
 
 /** Options for `writable()` and `transform()`. `input` determines the argument type of `producer.sequence` and `rotateBy`. */
-export type StreamInputOptions<In = never, Out = unknown> = CommonStreamOptions &
+export type StreamInputOptions<In = never, Out = In> = CommonStreamOptions &
   (
     | ({ input?: 'data' | undefined } & RecordOptions<In, Out> & InvalidChunkOptions<In>)
-    | ({ input: 'entry' } & RecordOptions<EntryInput<In> & Partial<EntryMetadata>, { data: Out }, In & Out> &
+    | ({ input: 'entry' } & RecordOptions<EntryInput<In> & Partial<EntryMetadata>, { data: Out }, Out> &
         InvalidChunkOptions<EntryInput<In>>)
     | ({
         input: 'batch'
