@@ -1,8 +1,8 @@
 // What the contract suite of corrections leaves out: files, copies, spellings of ids, and a lack of descriptors.
-import { createHash } from 'node:crypto'
+import { createHash, randomUUID } from 'node:crypto'
 import { pipeline } from 'node:stream/promises'
 import { lastValueFrom, Subject, toArray } from 'rxjs'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { z } from 'zod'
 import { backupWal, copyWal } from '../../src/extensions/admin/index.js'
 import { openMemoryWal, SimulatedFileSystem } from '../../src/extensions/testing/index.js'
@@ -91,12 +91,68 @@ it('stores a return to the first data if an upcast takes the revision from the e
   expect((await wal.replay().toArray()).map(({ data }) => data.cents)).toEqual([1, 100, 200, 100])
 })
 
-it('takes null for absent at an equal revision, but not for a value', async () => {
-  const wal = track(await openMemoryWal({ encoding: json<Row>() }))
+it('gives an upcast the term that a correction will have', async () => {
+  const encoding = json<Row>({ upcast: (value, { term }) => ({ ...(value as Row), revision: term }) })
+  const wal = track(await openMemoryWal({ encoding }))
+  await importRows(wal, [{ id: 'a', cents: 100 }])
+  await wal.append({ id: 'b', cents: 7 }, { term: 2 })
+  await importRows(wal, [{ id: 'a', cents: 200 }])
+  expect(await wal.get(3)).toMatchObject({ term: 2, replacesIndex: 1 })
+})
+
+it.each([
+  ['no schema', undefined],
+  ['a generated field', z.looseObject({ received: z.string().default(randomUUID) })],
+])('takes null for absent at an equal revision, but not for a value, with %s', async (_, schema) => {
+  const wal = track(await openMemoryWal({ encoding: json<unknown>({ schema }) })) as Wal<Row>
   const copy = (fields: object) => ({ ...row('a', 1, 100), ...fields })
   await importRows(wal, [copy({ note: null }), copy({}), copy({ link: null })])
   await walError(importRows(wal, [copy({ note: 0 })]), 'WAL_MISMATCH')
   expect(wal.lastIndex).toBe(1)
+})
+
+it('passes a record to onInvalid if the revision of its stored copy has no order', async () => {
+  const wal = track(await openMemoryWal({ encoding: json<Row>() }))
+  await importRows(wal, [row('a', 'n/a', 100)], { newestBy: undefined })
+  const onInvalid = vi.fn()
+  await importRows(wal, [row('a', 'n/a', 100), row('a', 2, 200), row('b', 1, 7)], { onInvalid })
+  expect(onInvalid.mock.calls).toMatchObject([[{ code: 'WAL_MISMATCH', key: 'a', index: 1 }, { cents: 200 }]])
+  expect(wal.lastIndex).toBe(2)
+})
+
+it('compares a record with an entry that has the spelling digest of 0.4.0', async () => {
+  const wal = await simulatedFixtures()().openAs(json<Row>())
+  await wal.append(row('a', 1, 100), { key: 'a', headers: { 'walrus-spelling': 'AAAAAAAA' } })
+  const rows = [row('a', 1, 100), { cents: 100, revision: 1, id: 'a' }, row('a', 2, 200)]
+  expect(await importRows(wal, rows)).toMatchObject({ skippedChunks: 2, committedEntries: 1 })
+})
+
+describe('an id of several parts', () => {
+  const open = async () => track(await openMemoryWal({ encoding: json<Row>() }))
+
+  it.each([[['north', 7]], [['FR', null]], [[new Date(0), true, 1.5, { a: [''] }]]])(
+    '%j has its JSON as the key',
+    async id => {
+      const wal = await open()
+      await importRows(wal, [row('a', 1, 1)], { uniqueBy: () => JSON.stringify(id), newestBy: undefined })
+      await importRows(wal, [row('a', 2, 2)], { uniqueBy: () => id })
+      expect(await wal.get(2)).toMatchObject({ key: JSON.stringify(id), replacesIndex: 1 })
+    },
+  )
+
+  it.each([
+    [[undefined, 7]],
+    [[Number.NaN]],
+    [[new Date('')]],
+    [[[undefined]]],
+    [[new Map()]],
+    [[1n]],
+    [[]],
+    ['[null,7]'],
+  ])('%o fails the stream, also with onInvalid', async id => {
+    const importing = importRows(await open(), [row('a', 1, 1)], { uniqueBy: () => id, onInvalid() {} })
+    await expect(importing).rejects.toThrow(TypeError)
+  })
 })
 
 it('compares a newer record of a deleted id with only its newest version', async () => {
@@ -106,7 +162,7 @@ it('compares a newer record of a deleted id with only its newest version', async
   const seen: unknown[] = []
   const newestBy = ({ revision }: Row) => seen.push(revision) && revision
   await walError(importRows(wal, [row('a', 9, 900)], { newestBy }), 'WAL_MISMATCH')
-  expect(seen).toEqual([3, 9])
+  expect(seen).toEqual([9, 3])
 })
 
 it('applies rotateBy to a correction', async () => {
@@ -154,10 +210,15 @@ describe('newestBy with a schema that converts', () => {
     expect(totalOf(await wal.replay().toArray())).toBe(200)
   })
 
-  it('refuses a revision that the schema generates, also after a record that has its own', async () => {
-    const wal = await open(z.coerce.number().default(() => Date.now()))
-    const importing = importRows(wal, [row('a', `${Date.now()}`, 1), { id: 'b', cents: 100 }], { onInvalid() {} })
-    await expect(importing).rejects.toThrow('the schema generates')
+  it.each([
+    ['the time', () => Date.now(), `${Date.now()}`],
+    ['the time, after a converted revision', () => Date.now(), '1e3'],
+    ['Unix seconds', () => Math.floor(Date.now() / 1000), '1e3'],
+    ['a random number', Math.random, '1'],
+  ])('refuses a revision that defaults to %s', async (_, generate, own) => {
+    const wal = await open(z.coerce.number().default(generate))
+    const importing = importRows(wal, [row('a', own, 1), { id: 'b', cents: 100 }], { onInvalid() {} })
+    await expect(importing).rejects.toThrow(TypeError)
     expect(wal.lastIndex).toBe(1)
   })
 })
@@ -186,7 +247,7 @@ describe('the id of a record that a schema converts', () => {
     const wal = await open(
       z.object({ item: z.string(), size: z.preprocess(size => size || none, z.string().nullish()) }),
     )
-    const stream = wal.writable({ uniqueBy: ({ item, size }) => [item as string, (size as string) ?? null] })
+    const stream = wal.writable({ uniqueBy: ({ item, size }) => JSON.stringify([item, size]) })
     await pipeline(
       [
         { item: 'tea', size: '' },
@@ -197,12 +258,15 @@ describe('the id of a record that a schema converts', () => {
     expect((await wal.replay().toArray()).map(({ key }) => key)).toEqual(['["tea",null]'])
   })
 
-  it('is the same for an empty cell and an absent field if the schema gives both its default', async () => {
+  it.each([{ shop: '' }, {}])('must apply the default that the schema gives to %j', async fields => {
     const shop = z.preprocess(shop => shop || undefined, z.string().default('main'))
     const wal = await open(z.object({ number: z.string(), shop }))
-    const stream = wal.writable({ uniqueBy: ({ shop, number }) => [(shop as string) || 'main', number as string] })
-    await pipeline([{ number: '1', shop: '' }, { number: '1' }], stream)
-    expect((await wal.replay().toArray()).map(({ data }) => data)).toEqual([{ number: '1', shop: 'main' }])
+    const rows = [fields, { shop: 'main' }].map(shop => ({ number: '1', ...shop }))
+    const store = (uniqueBy: (row: Fields) => string | string[]) => pipeline(rows, wal.writable({ uniqueBy }))
+    await expect(store(({ shop, number }) => JSON.stringify([shop, number]))).rejects.toThrow(TypeError)
+    await expect(store(({ shop, number }) => [shop, number] as string[])).rejects.toThrow(TypeError)
+    await store(({ shop, number }) => [shop || 'main', number] as string[])
+    expect(await wal.replay().toArray()).toMatchObject([{ key: '["main","1"]' }])
   })
 
   it.each([

@@ -159,7 +159,7 @@ async function appendLines(
 }
 
 /**
- * Several fields give the same key as `JSON.stringify([shop, number])` in a program, so their types must stay. But "7" and
+ * Several fields give the same key as the list `[shop, number]` in a program, so their types must stay. But "7" and
  * 7 are one id, as in a single field, so a key that the log has with other types comes first. A name can have a comma too.
  */
 function idOf(record: unknown, names: string, isKnown: (key: string) => boolean): string | number | string[] {
@@ -167,8 +167,8 @@ function idOf(record: unknown, names: string, isKnown: (key: string) => boolean)
   let lists: unknown[][] = [[]]
   for (const name of names.split(','))
     lists = typesOf(fieldOf(record, name)).flatMap(value => lists.map(list => [...list, value]))
-  const keys = lists.map(list => JSON.stringify(list))
-  return JSON.parse(keys.find(key => isValidKey(key) && isKnown(key)) ?? keys[0]!)
+  const known = lists.find(list => isValidKey(JSON.stringify(list)) && isKnown(JSON.stringify(list)))
+  return (known ?? lists[0]) as string[]
 }
 
 /** The value, and then the number or text that is written in the same way. A larger number may have been rounded. */

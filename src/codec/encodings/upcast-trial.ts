@@ -3,7 +3,8 @@
  * the entry's metadata, which is assigned after encoding. Its trial then travels with the payload, to where the entry is made.
  */
 
-import type { EntryMetadata } from '../../common/types/entries.js'
+import type { EntryMetadata, EntryOptions } from '../../common/types/entries.js'
+import { toEpochMs } from '../../common/validate.js'
 
 /** Throws if readers would not get the record back from this entry. */
 type Trial = (entry: EntryMetadata) => void
@@ -16,8 +17,10 @@ type Carrier = { [TRIAL]?: Trial | undefined }
 const scope: Carrier = /* @__PURE__ */ (() => ((globalThis as { [TRIAL]?: Carrier })[TRIAL] ??= {}))()
 
 /**
- * Returns a function that runs the trials of one `upcast`. A trial that asks for any metadata is void, and takeTrial() must
- * pass it on. Later ones are deferred at once, because the exception is slow.
+ * Returns a function that runs the trials of one `upcast` while a record is encoded, when its entry does not exist yet.
+ *
+ * If the `upcast` reads metadata, such as `entry.timestamp`, the runner stops it with an exception, and leaves the trial for
+ * takeTrial(). From then on, it defers each trial of that `upcast` without an attempt, because the exception is slow.
  */
 export function createTrialRunner(): (trial: Trial) => void {
   let needsEntry = false
@@ -59,4 +62,18 @@ export function trialOf(payload: Uint8Array): Trial | undefined {
 export function copyOfPayload(payload: Uint8Array): Buffer {
   const trial = trialOf(payload)
   return trial === undefined ? Buffer.from(payload) : Object.assign(Buffer.from(payload), { [TRIAL]: trial })
+}
+
+/** What an `upcast` will get for an entry with these options. `next` has what the log assigns unless they give it. */
+export function expectedMetadata(
+  options: EntryOptions,
+  next: Pick<EntryMetadata, 'index' | 'term' | 'timestamp'>,
+  version: number,
+): EntryMetadata {
+  const { term = next.term, timestamp = next.timestamp, headers, key, deletes } = options
+  const entry: EntryMetadata = { index: next.index, term, timestamp: toEpochMs(timestamp), checksum: 0 }
+  if (headers && Object.keys(headers).length > 0) entry.headers = { ...headers }
+  if (key !== undefined) Object.assign(entry, { key, version })
+  if (deletes !== undefined) entry.firstVersion = deletes === 'key' ? version + 1 : version
+  return entry
 }

@@ -107,6 +107,8 @@ export interface AcceptedState {
 
 /** Shows entries before their commit. Each is the caller's own copy, with a `checksum` of 0. */
 export interface AcceptedEntries {
+  /** The term of the last accepted entry, which the next one gets unless it has its own. */
+  readonly lastTerm: number
   /** Passes on each entry that is accepted from now on. Returns an unsubscribe function. */
   listen(listener: AcceptedListener): () => void
   /**

@@ -111,6 +111,10 @@ export abstract class CommitBuilder<Commit extends QueuedCommit> implements Acce
     this.#lastTerm = term
   }
 
+  get lastTerm(): number {
+    return this.#lastTerm
+  }
+
   preview(payloads: readonly Uint8Array[]): (offset: number) => Entry<Buffer> {
     const flags = payloads.map((_, i) => (i === payloads.length - 1 ? FLAG_ENDS_BATCH : 0))
     this.assertStorable(payloads, flags)

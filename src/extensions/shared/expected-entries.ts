@@ -1,7 +1,7 @@
 /* Only the owner assigns indexes and versions, and only the client has the trial of an `upcast`. So the client predicts them. */
 
-import { trialOf } from '../../codec/encodings/upcast-trial.js'
-import type { ConditionalEntryOptions, EntryMetadata } from '../../common/types/entries.js'
+import { expectedMetadata, trialOf } from '../../codec/encodings/upcast-trial.js'
+import type { ConditionalEntryOptions } from '../../common/types/entries.js'
 import { systemClock } from '../../util/clock.js'
 
 /**
@@ -25,7 +25,8 @@ export function tryUpcasts(
     const known = options.expectedVersion ?? versions.get(options.key)
     if (known !== undefined) versions.set(options.key, known + 1)
 
-    const tryVersion = (version: number) => trialOf(payload)?.(expectedMetadata(options, firstIndex + i, version))
+    const next = { index: firstIndex + i, term: 0, timestamp: systemClock.now() }
+    const tryVersion = (version: number) => trialOf(payload)?.(expectedMetadata(options, next, version))
     try {
       tryVersion((known ?? 0) + 1)
     } catch (error) {
@@ -34,13 +35,4 @@ export function tryUpcasts(
       tryVersion(Math.max(2, firstIndex + i))
     }
   }
-}
-
-function expectedMetadata(options: ConditionalEntryOptions, index: number, version: number): EntryMetadata {
-  const { term = 0, timestamp = systemClock.now(), headers = {}, key, deletes } = options
-  const entry: EntryMetadata = { index, term, timestamp: timestamp as number, checksum: 0 }
-  if (Object.keys(headers).length > 0) entry.headers = { ...headers }
-  if (key !== undefined) Object.assign(entry, { key, version })
-  if (deletes !== undefined) entry.firstVersion = deletes === 'key' ? version + 1 : version
-  return entry
 }

@@ -1,14 +1,10 @@
-import { decodeAsStored, encodeBytes, encodeData, inputFor, json, lineInputOf } from '../../codec/encodings/encoding.js'
-import { differOnlyInGenerated } from '../../codec/encodings/generated.js'
-import { attempt, differences, FAILED, type Path, valueAt } from '../../codec/encodings/json-tree.js'
-import { encodeStructured, plainStructured, structuredWithoutPrototypes } from '../../codec/encodings/structured.js'
+import { isSameInput, isSameRecord } from '../../codec/encodings/same-record.js'
 import type { CursorOptions, LogCursor } from '../../common/backend/cursor.js'
 import type { LogBackend } from '../../common/backend/log.js'
 import { settledIndex } from '../../common/capabilities.js'
 import { WalError } from '../../common/errors.js'
 import type { IndexBounds } from '../../common/keys.js'
 import type { Encoding, Entry, EntryInput } from '../../common/types/entries.js'
-import { builtin } from '../../util/builtins.js'
 import { Semaphore } from '../../util/semaphore.js'
 import { clearImmediate, nextTurn, setImmediate } from '../../util/timers.js'
 import { onInterruption, waitForSettled } from '../node/lifecycle.js'
@@ -199,79 +195,4 @@ function memoryOf({ payloads, unconverted = [] }: AtomicBatch): number {
 
 function isConflict(error: unknown): error is WalError {
   return (error as WalError).code === 'WAL_WRONG_EXPECTED_VERSION'
-}
-
-/** Equal values can have other bytes: encryption adds a nonce, and a sender may write properties in any order. */
-export function isSameRecord(
-  encoding: Encoding<never, unknown>,
-  stored: Entry<Buffer>,
-  sent: Buffer,
-  isNullAbsent = false,
-): boolean {
-  if (stored.data.equals(sent)) return true
-  const decoder = decoderForComparison(encoding)
-  if (decoder === undefined) return false
-  // The sizes of a custom encoding prove nothing, because it may pad or compress.
-  if (decoder !== encoding && isFarLonger(stored.data, sent)) return false
-
-  const storedValue = decodeAsStored(decoder, inputFor(decoder, stored.data), stored)
-  const sentValue = decodeAsStored(decoder, inputFor(decoder, sent), stored)
-  const isEmptyInBoth = (path: Path) => (valueAt(storedValue, path) ?? valueAt(sentValue, path)) == null
-  const isSame =
-    builtin('util').isDeepStrictEqual(storedValue, sentValue) ||
-    (isNullAbsent && differences(storedValue, sentValue).every(isEmptyInBoth))
-  return isSame && isPlainValue(sentValue)
-}
-
-/**
- * For a record that its schema has converted from `given` to `sent`. The first attempt may have stored it without that
- * schema, or with other generated values, such as an id or the time.
- */
-export function isSameInput(
-  encoding: Encoding<never, unknown>,
-  stored: Entry<Buffer>,
-  sent: Buffer,
-  given?: Buffer,
-): boolean {
-  if (given === undefined || given.length === 0) return false
-  if (isSameRecord(encoding, stored, given)) return true
-
-  const decoder = lineInputOf(encoding) === undefined ? encoding : PLAIN_JSON
-  if (decoder !== encoding && isFarLonger(stored.data, sent)) return false
-  const decode = (bytes: Uint8Array) => decodeAsStored(decoder, Buffer.from(bytes), stored)
-  const rerun = (record: unknown) => decode(encodeData(encoding, record as never))
-  const sentValue = decode(sent)
-  if (!isPlainValue(sentValue)) return false
-
-  const clockFields = clockFieldsOf.get(encoding) ?? new Map()
-  clockFieldsOf.set(encoding, clockFields)
-  return differOnlyInGenerated(decode(stored.data), sentValue, decode(given), rerun, clockFields)
-}
-
-const clockFieldsOf = /* @__PURE__ */ new WeakMap<object, Map<string, boolean>>()
-
-/** A short input must not cost the decoding of a long record. An escape takes at most six bytes for one. */
-function isFarLonger(stored: Buffer, sent: Buffer): boolean {
-  return stored.length > 8 * sent.length + 8192
-}
-
-/**
- * Returns undefined if only equal bytes are equal records. A custom `decode` beside a built-in `encode` is ignored, as an
- * upcast is, because it may drop fields.
- */
-function decoderForComparison(encoding: Encoding<never, unknown>): Encoding<never, unknown> | undefined {
-  if (encoding.encode === encodeBytes) return undefined
-  if (encoding.encode === encodeStructured) return structuredWithoutPrototypes()
-  const lineInput = lineInputOf(encoding)
-  if (lineInput === undefined) return encoding
-  // With `lossy`, different numbers can be rounded to the same value.
-  return lineInput.as === 'json' && !lineInput.lossy ? PLAIN_JSON : undefined
-}
-
-/** Creating an encoding costs more than comparing a record. */
-const PLAIN_JSON: Encoding<never, unknown> = /* @__PURE__ */ json()
-
-/** Instances of a class could differ in private fields, which no comparison sees. */
-function isPlainValue(value: unknown): boolean {
-  return attempt(() => plainStructured().encode(value)) !== FAILED
 }

@@ -1,7 +1,9 @@
 import { waitForClock } from '../../codec/encodings/conversion.js'
-import { decodeData, encodeOwned } from '../../codec/encodings/encoding.js'
+import { decodeData, encodeOwned, jsonOutputOf, lineInputOf } from '../../codec/encodings/encoding.js'
+import { mayBeFromClock } from '../../codec/encodings/generated.js'
 import { attempt, FAILED } from '../../codec/encodings/json-tree.js'
-import { trialOf } from '../../codec/encodings/upcast-trial.js'
+import { outputOf } from '../../codec/encodings/missing-fields.js'
+import { expectedMetadata, trialOf } from '../../codec/encodings/upcast-trial.js'
 import type { RotationValue } from '../../common/backend/admission.js'
 import type { LogBackend } from '../../common/backend/log.js'
 import { refusePromise } from '../../common/callbacks.js'
@@ -9,6 +11,7 @@ import type { WalError } from '../../common/errors.js'
 import { REPLACES, replacesHeader } from '../../common/replaced.js'
 import type { Entry, EntryMetadata, EntryOptions } from '../../common/types/entries.js'
 import { toEpochMs } from '../../common/validate.js'
+import { systemClock } from '../../util/clock.js'
 import { sourceValue } from '../producer/producer.js'
 import { parseTime } from './record-times.js'
 import { correctionTooLarge, generatedRevision, mixedRevisions, noRevision, noStoredRevision } from './unique-errors.js'
@@ -30,12 +33,19 @@ interface Revision {
   readonly isTime: boolean
   /** The digits of a time after its milliseconds. Databases write microseconds or nanoseconds. */
   readonly finer?: number
+  /** Whether the schema has produced it, and it is the current time. A clock that is cut to seconds looks steady. */
+  readonly mayBeClock?: boolean
 }
 
-export type Order = 'older' | 'equal' | 'newer'
+/** With 'newer-or-clock', the record is a repeat if it differs from the stored one only in generated values. */
+export type Order = 'older' | 'equal' | 'newer' | 'newer-or-clock'
 
-/** The logs in which a revision from the schema has proved to be steady. The wait blocks, so it is not repeated. */
-const checkedLogs = new WeakSet<object>()
+const NO_VALUE = -Infinity
+/** A clock that the schema has read during an append is at most this far behind. */
+const MAX_ENCODING_MS = 1000
+
+/** For each log, the kinds of records whose revision the schema does not generate. The check blocks, so it is not repeated. */
+const checkedKinds = new WeakMap<object, Set<string>>()
 
 /**
  * The option `newestBy` of a write stream.
@@ -43,58 +53,35 @@ const checkedLogs = new WeakSet<object>()
  * Invariant: a correction replaces the only record that its key has. So a reader of one key can start over at it.
  */
 export class NewestBy {
-  /** Whether the last offered record had another revision or none before its schema ran. */
-  isFromSchema = false
+  /** Whether the payload alone decides the revision. An `upcast` can take it from the entry's metadata. */
+  readonly readsDataOnly: boolean
   readonly #log: LogBackend<unknown, never>
   readonly #newestBy: (record: never) => unknown
 
   constructor(newestBy: (record: never) => unknown, log: LogBackend<unknown, never>) {
     this.#newestBy = newestBy
     this.#log = log
+    this.readsDataOnly = jsonOutputOf(log.encoding)?.hasUpcast === false
   }
 
-  /** Whether a later record can be compared with this new one. An unconverted one need not be decoded for that. */
+  /** Whether a later record can be compared with this new one. */
   isComparable(offer: Offer): boolean {
-    return (!offer.isConverted && hasValue(this.#asWritten(offer.data))) || this.#revisionOf(offer) !== undefined
-  }
-
-  /** The revision that the record would have after `stored`, or as a new one. */
-  #revisionOf({ key, payload, entry, data, isConverted }: Offer, stored?: EntryMetadata): Revision | undefined {
-    const { writer, lastIndex, encoding } = this.#log
-    const { version = 0, term = entry?.term ?? 0 } = stored ?? {}
-    const timestamp = toEpochMs(entry?.timestamp ?? writer.conditions.now())
-    const metadata: EntryMetadata = { index: lastIndex + 1, term, timestamp, checksum: 0, key, version: version + 1 }
-    if (entry?.headers) metadata.headers = entry.headers
-    // Unlike the read that follows, the trial says how to mend an upcast.
-    trialOf(payload)?.(metadata)
-    const revision = this.#read(payload, metadata)
-    this.isFromSchema = isConverted && hasValue(revision) && `${this.#asWritten(data)?.value}` !== `${revision!.value}`
-    if (!this.isFromSchema || checkedLogs.has(this.#log)) return revision
-
-    // A default or a renamed field is steady. A revision from the clock would make an original newer than its corrections.
-    waitForClock()
-    const again = encodeOwned(encoding, sourceValue(data) as never)
-    if (this.#read(again, metadata)?.value !== revision!.value) throw generatedRevision()
-    checkedLogs.add(this.#log)
-    return revision
-  }
-
-  #asWritten(data: unknown): Revision | undefined {
-    const revision = attempt(() => this.#call(sourceValue(data)))
-    return revision === FAILED ? undefined : (revision as Revision | undefined)
+    const isReadAsWritten = this.readsDataOnly && !offer.isConverted
+    return (isReadAsWritten && this.#tryOn(offer.data) !== undefined) || this.#revisionOf(offer, 1) !== undefined
   }
 
   /** Says how the record compares with a `stored` one of its key. */
   compare(offer: Offer, stored: Entry<Buffer>): Order | WalError {
-    const known = this.#read(stored.data, stored)
-    if (known === undefined) throw noStoredRevision(stored.index)
-    const offered = this.#revisionOf(offer, stored)
+    const offered = this.#revisionOf(offer, stored.version! + 1)
     if (offered === undefined) return noRevision(offer.key)
+    const known = this.#read(stored.data, stored)
+    if (known === undefined) return noStoredRevision(offer.key, stored.index)
     // A number may be seconds, microseconds or a day such as 20260302. Only a stand-in for no value, such as 0, is certainly older.
     if (offered.isTime !== known.isTime && offered.value > 0 && known.value > 0) throw mixedRevisions(offer.key)
     if (offered.value < known.value) return 'older'
     const ahead = offered.value > known.value ? 1 : (offered.finer ?? 0) - (known.finer ?? 0)
-    return ahead < 0 ? 'older' : ahead > 0 ? 'newer' : 'equal'
+    if (ahead > 0) return offered.mayBeClock ? 'newer-or-clock' : 'newer'
+    return ahead < 0 ? 'older' : 'equal'
   }
 
   /** Appends the record as the correction of its key's `latest` entry, and returns its index. */
@@ -116,6 +103,48 @@ export class NewestBy {
     }
   }
 
+  /** The revision that a reader would get if the record were appended now, as this version of its key. */
+  #revisionOf(offer: Offer, version: number): Revision | undefined {
+    const { writer, lastIndex } = this.#log
+    const next = { index: lastIndex + 1, term: writer.accepted.lastTerm, timestamp: writer.conditions.now() }
+    const metadata = expectedMetadata({ ...offer.entry, key: offer.key }, next, version)
+    // Unlike the read that follows, the trial says how to mend an upcast.
+    trialOf(offer.payload)?.(metadata)
+    const revision = this.#read(offer.payload, metadata)
+    if (revision === undefined || !offer.isConverted) return revision
+    const own = this.#tryOn(offer.data)?.value ?? NO_VALUE
+    if (Number(own) === Number(revision.value)) return revision
+
+    // The schema has filled, renamed or converted the revision. It may read the clock for only one kind of record.
+    const mayBeClock = isCurrentTime(revision)
+    const kind = `${mayBeClock} ${own === NO_VALUE}`
+    const checked = checkedKinds.get(this.#log) ?? new Set()
+    if (!checked.has(kind)) {
+      const isDefault = mayBeClock && own === NO_VALUE && this.#defaultsToNow()
+      if (isDefault || this.#afterRerun(offer, metadata)?.value !== revision.value) throw generatedRevision()
+      checkedKinds.set(this.#log, checked.add(kind))
+    }
+    return { ...revision, mayBeClock }
+  }
+
+  #afterRerun({ data }: Offer, metadata: EntryMetadata): Revision | undefined {
+    waitForClock()
+    return this.#read(encodeOwned(this.#log.encoding, sourceValue(data) as never), metadata)
+  }
+
+  /** A rerun cannot expose a clock that is cut to seconds or days, but the defaults in the JSON Schema can. */
+  #defaultsToNow(): boolean {
+    const schema = lineInputOf(this.#log.encoding)?.schema
+    const fields = Object.entries((schema && outputOf(schema).properties) ?? {})
+    return isCurrentTime(this.#tryOn(Object.fromEntries(fields.map(([name, field]) => [name, field.default]))))
+  }
+
+  /** For a record that no reader would get. The function need not accept it, so an exception counts as no result. */
+  #tryOn(record: unknown): Revision | undefined {
+    const revision = attempt(() => this.#call(sourceValue(record)))
+    return revision === FAILED ? undefined : (revision as Revision | undefined)
+  }
+
   #read(payload: Uint8Array, entry: EntryMetadata): Revision | undefined {
     const { encoding } = this.#log
     return this.#call(decodeData(encoding, Buffer.from(payload), entry.index, entry))
@@ -127,11 +156,16 @@ export class NewestBy {
   }
 }
 
-const hasValue = (revision: Revision | undefined) => revision !== undefined && revision.value !== -Infinity
+function isCurrentTime(revision: Revision | undefined): boolean {
+  const value = Number(revision?.value)
+  // The schema reads the system's clock, even if the log has another one.
+  const now = systemClock.now()
+  return (value <= now && value >= now - MAX_ENCODING_MS) || mayBeFromClock(value)
+}
 
 function toRevision(given: unknown): Revision | undefined {
   // A row that was never changed often has no value.
-  if (given == null || given === '') return { value: -Infinity, isTime: false }
+  if (given == null || given === '') return { value: NO_VALUE, isTime: false }
   if (typeof given === 'bigint' || Number.isFinite(given)) return { value: given as number | bigint, isTime: false }
   if (typeof given === 'string' && /^\d+$/.test(given)) return { value: BigInt(given), isTime: false }
 

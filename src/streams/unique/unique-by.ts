@@ -1,12 +1,7 @@
 import { conversionCount } from '../../codec/encodings/conversion.js'
-import {
-  acquireScratch,
-  decodeAsStored,
-  encodeToScratch,
-  jsonOutputOf,
-  releaseScratch,
-} from '../../codec/encodings/encoding.js'
+import { acquireScratch, decodeAsStored, encodeToScratch, releaseScratch } from '../../codec/encodings/encoding.js'
 import { attempt, differences } from '../../codec/encodings/json-tree.js'
+import { isSameInput, isSameRecord } from '../../codec/encodings/same-record.js'
 import { copyOfPayload } from '../../codec/encodings/upcast-trial.js'
 import { VerbatimLine } from '../../codec/encodings/verbatim.js'
 import type { LogBackend, StoredEntries } from '../../common/backend/log.js'
@@ -19,17 +14,15 @@ import { lacksDescriptor } from '../../common/shortage.js'
 import type { Entry, EntryInput } from '../../common/types/entries.js'
 import type { StreamInputOptions } from '../../common/types/write-streams.js'
 import { sleep } from '../../util/timers.js'
-import { isSameInput, isSameRecord } from '../atomic/atomic-appender.js'
 import { checkUniqueBy } from '../input/input.js'
 import { recordError } from '../input/record-error.js'
 import { alwaysFittingBytes, assertBatchFits } from '../input/unstorable.js'
 import { sourceValue } from '../producer/producer.js'
-import { FetchedEntries } from '../writing/fetched-entries.js'
 import type { RotateBy } from '../writing/rotate-by.js'
+import { FetchedEntries } from './fetched-entries.js'
 import { isReplaceable, NewestBy, type Offer, type Order } from './newest-by.js'
-import { type IdFunction, idOf, type RecordId } from './record-ids.js'
+import { type RecordId, RecordIds } from './record-ids.js'
 import { RecordTimes } from './record-times.js'
-import { withStoredValues } from './stored-values.js'
 import {
   deletedId,
   entriesWithoutIds,
@@ -43,7 +36,8 @@ import {
 
 const DESCRIPTOR_RETRY_MS = 100
 
-type WriterLog = LogBackend<unknown, never>
+/** decodeAsStored() calls no `upcast`, so nothing reads the metadata of a record that has no entry yet. */
+const NO_ENTRY = { index: 0, term: 0, timestamp: 0, checksum: 0 }
 
 /** The index of a new entry, or why there is none. After 'unloaded', await load() and repeat the call. */
 export type Outcome = number | 'repeat' | 'unloaded' | WalError
@@ -62,8 +56,8 @@ export class UniqueBy {
   repeats = 0
   /** The stream may finish only once the first copies of its repeats are durable, whichever stream has accepted them. */
   lastMatched = 0
-  readonly #log: WriterLog
-  readonly #uniqueBy: IdFunction
+  readonly #log: LogBackend<unknown, never>
+  readonly #ids: RecordIds
   readonly #newestBy: NewestBy | undefined
   readonly #times: RecordTimes | undefined
   readonly #rotateBy: RotateBy | undefined
@@ -72,26 +66,36 @@ export class UniqueBy {
   /** Corrections lie elsewhere in the log. One reader for both would lose its place at each change between them. */
   readonly #corrections: StoredEntries | undefined
   readonly #fetched: FetchedEntries | undefined
-  /** Whether the payload alone decides the revision. Another decoder can take it from the entry's metadata. */
-  readonly #decodesDataOnly: boolean
+  /** JetStream only: the entries after `#position`. See #matchRerun(). */
+  readonly #ahead: FetchedEntries | undefined
+  /** False if the revision can come from an entry's metadata. The data of an old version may then be the newest again. */
+  readonly #matchesOldVersions: boolean
   readonly #fittingBytes: number
   readonly #maxEntryBytes: number
   /** The record that waits for load(). The application's functions must not get it again. */
   #waiting: Candidate | undefined
+  /** The last entry that this stream has appended, or has matched in #matchRerun(). */
+  #position = 0
   #lacksDescriptor = false
   #hasCheckedLog = false
 
-  constructor(call: string, log: WriterLog, options: StreamInputOptions, rotateBy: RotateBy | undefined) {
+  constructor(
+    call: string,
+    log: LogBackend<unknown, never>,
+    options: StreamInputOptions,
+    rotateBy: RotateBy | undefined,
+  ) {
     checkUniqueBy(call, log, options)
     this.#log = log
-    this.#uniqueBy = options.uniqueBy!
+    this.#ids = new RecordIds(options.uniqueBy!, options.newestBy !== undefined)
     this.#newestBy = options.newestBy && new NewestBy(options.newestBy, log)
     this.#times = options.timeOf && new RecordTimes(options.timeOf, log, index => this.#entryAt(index)?.timestamp)
     this.#rotateBy = rotateBy
     this.#originals = log.storedEntries?.()
     this.#corrections = log.storedEntries?.()
     this.#fetched = this.#originals === undefined ? new FetchedEntries(log) : undefined
-    this.#decodesDataOnly = jsonOutputOf(log.encoding)?.hasUpcast === false
+    this.#ahead = this.#fetched && new FetchedEntries(log)
+    this.#matchesOldVersions = this.#newestBy?.readsDataOnly ?? true
     this.#fittingBytes = alwaysFittingBytes(log.writer.builder.sizeLimits)
     this.#maxEntryBytes = log.writer.builder.sizeLimits.maxEntryBytes
   }
@@ -130,7 +134,7 @@ export class UniqueBy {
 
   /** Returns undefined if no record is waiting for an entry or a file descriptor. */
   load(): Promise<void> | undefined {
-    if (!this.#lacksDescriptor) return this.#fetched?.load()
+    if (!this.#lacksDescriptor) return this.#ahead?.load() ?? this.#fetched?.load()
     this.#lacksDescriptor = false
     return sleep(DESCRIPTOR_RETRY_MS)
   }
@@ -139,6 +143,7 @@ export class UniqueBy {
 
   #prepare(chunk: unknown, entry: EntryInput<unknown> | undefined): Candidate | WalError {
     this.#fetched?.release()
+    this.#ahead?.release()
     const data = entry === undefined ? chunk : entry.data
     const conversions = conversionCount()
     let payload: Uint8Array
@@ -151,8 +156,8 @@ export class UniqueBy {
 
     const written = sourceValue(chunk)
     const isEntry = entry !== undefined
-    const record = isConverted ? withStoredValues(this.#log.encoding, chunk, payload, isEntry) : written
-    const id = idOf(this.#uniqueBy, record, written)
+    const stored = isConverted && decodeAsStored(this.#log.encoding, Buffer.from(payload), NO_ENTRY)
+    const id = this.#ids.idOf(written, !isConverted ? written : isEntry ? { data: stored } : stored)
     if (isEntry && hasOwnKey(entry, id)) throw ownKey()
     const { key, writtenKey } = id
     if (payload.length > this.#fittingBytes || entry?.headers !== undefined) {
@@ -179,7 +184,9 @@ export class UniqueBy {
     // A log that has failed or closed cannot vouch for a repeat either.
     this.#log.writer.assertOpen()
     try {
-      return this.#store(candidate)
+      const outcome = this.#store(candidate)
+      if (typeof outcome === 'number') this.#position = outcome
+      return outcome
     } catch (error) {
       if (!lacksDescriptor(error)) throw error
       this.#lacksDescriptor = true
@@ -191,26 +198,51 @@ export class UniqueBy {
     const { key, writtenKey, payload } = candidate
     const { writer } = this.#log
 
-    // An export usually repeats its rows in their earlier order, which spares the lookup. But if the revision can come
-    // from the metadata, the data of an old version may be the newest again.
-    const first = this.#newestBy === undefined || this.#decodesDataOnly ? (this.#originals ?? this.#fetched) : undefined
-    const next = first && (first.matchNext(key, payload) ?? this.#corrections?.matchNext(key, payload))
-    if (next !== undefined) return this.#repeat(next)
+    // An export usually repeats its rows in their earlier order, which spares the lookup.
+    if (this.#matchesOldVersions) {
+      const next = this.#originals?.matchNext(key, payload) ?? this.#corrections?.matchNext(key, payload)
+      if (next !== undefined) return this.#repeat(next)
+    }
 
     const latest = writer.conditions.latest(key)
     if (latest.index === 0 && writtenKey !== key && writer.conditions.latest(writtenKey).index > 0)
       return this.#store({ ...candidate, key: writtenKey })
     if (latest.index === 0) return this.#appendNew(candidate)
+    const rerun = this.#ahead && this.#matchRerun(candidate, latest.index, this.#ahead)
+    if (rerun !== undefined) return rerun
+
     // Even without a match, this reads ahead, so that the entries of the next records need no I/O.
     const reader = latest.version === 1 ? this.#originals : this.#corrections
     if (reader?.match(latest.index, key, payload)) return this.#repeat(latest.index)
     const stored = this.#entryAt(latest.index, reader)
     if (stored === undefined) return 'unloaded'
     // This finds the place of an old export among the originals, so that its next records need no lookup.
-    const mayBeOriginal = this.#decodesDataOnly && stored.version === 2 && !stored.data.equals(payload)
+    const mayBeOriginal = this.#matchesOldVersions && stored.version === 2 && !stored.data.equals(payload)
     const original = mayBeOriginal ? stored.replacesIndex : undefined
     if (original !== undefined && this.#originals?.match(original, key, payload)) return this.#repeat(original)
     return this.#compare(withOwnPayload(candidate), stored)
+  }
+
+  /**
+   * A standby reruns its input in the order of the log. So a record is first compared with its key's next entry after the
+   * last match, which allows fetching in bulk. The key's latest entry can be anywhere, and would cost a request each.
+   */
+  #matchRerun(candidate: Candidate, latestIndex: number, ahead: FetchedEntries): Outcome | undefined {
+    const { keyIndex, writer, committedIndex } = this.#log
+    const firstIndex = Math.max(this.#position + 1, writer.conditions.firstIndex)
+    const request = { firstIndex, lastIndex: Math.min(latestIndex, committedIndex), fromVersion: 0, limit: 1 }
+    if (firstIndex > request.lastIndex) return undefined
+    const index = ahead.peek(firstIndex)?.key === candidate.key ? firstIndex : keyIndex.page(candidate.key, request)[0]
+    if (index === undefined) return undefined
+    const stored = ahead.get(index)
+    if (stored === undefined) return 'unloaded'
+
+    const offer = withOwnPayload(candidate)
+    if (!isLive(stored) || this.#orderOf(offer, stored) !== 'same') return undefined
+    const mayBeNewer = index < latestIndex && !this.#matchesOldVersions
+    if (mayBeNewer && this.#newestBy!.compare(offer, stored) !== 'equal') return undefined
+    this.#position = index
+    return this.#repeat(index)
   }
 
   #repeat(index: number): 'repeat' {
@@ -268,16 +300,19 @@ export class UniqueBy {
     return otherData(key, latestIndex, this.#differingFields(latest, payload), advice)
   }
 
-  /** Reruns the schema last, which is slow. A newer record needs that only if its revision may come from a coarse clock. */
+  /** Reruns the schema last, which is slow. A newer record needs that only if its revision may come from a clock. */
   #orderOf(offer: Candidate<Buffer>, stored: Entry<Buffer>): Order | 'same' | WalError | undefined {
     const { encoding } = this.#log
-    if (stored.data.equals(offer.payload)) return 'same'
+    const { payload, isConverted, data } = offer
+    if (stored.data.equals(payload)) return 'same'
     const order = isReplaceable(stored) ? this.#newestBy?.compare(offer, stored) : undefined
-    if (order === 'older' || typeof order === 'object') return order
-    const isOtherData = order === 'newer' && this.#decodesDataOnly
-    if (!isOtherData && isSameRecord(encoding, stored, offer.payload, order === 'equal')) return 'same'
-    if (!offer.isConverted || (order === 'newer' && !this.#newestBy!.isFromSchema)) return order
-    return isSameInput(encoding, stored, offer.payload, this.#unconverted(offer.data)) ? 'same' : order
+    if (order === 'older' || (order === 'newer' && this.#matchesOldVersions)) return order
+
+    const isNullAbsent = order === 'equal'
+    if (isSameRecord(encoding, stored, payload, isNullAbsent)) return 'same'
+    if (!isConverted || order === 'newer') return order
+    if (isSameInput(encoding, stored, payload, this.#unconverted(data), isNullAbsent)) return 'same'
+    return order === 'newer-or-clock' ? 'newer' : order
   }
 
   /** The key's newest committed entry before `index`, or 0. */
@@ -299,7 +334,7 @@ export class UniqueBy {
   }
 
   #entryAt(index: number, reader = this.#originals): Entry<Buffer> | undefined {
-    return reader?.get(index) ?? this.#fetched?.get(index)
+    return reader?.get(index) ?? this.#ahead?.peek(index) ?? this.#fetched?.get(index)
   }
 }
 

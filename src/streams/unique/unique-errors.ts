@@ -19,9 +19,13 @@ export function noId(id: unknown): Error {
   )
 }
 
-export function missingPart(key: string): Error {
+export function missingPart(id: unknown): Error {
+  const problem =
+    typeof id === 'string'
+      ? `The id ${show(id)} has null, which JSON.stringify() also writes for a missing field`
+      : 'A part of the list that uniqueBy() has returned is undefined, NaN or another value that JSON cannot hold'
   return refusedResult(
-    `A part of the id ${show(key)} is missing, so other records could have that id too. Use the names that the record has before the schema. If the part is optional, return a list without JSON.stringify(), such as [row.country, row.region ?? null]. That keeps all keys`,
+    `${problem}. Check the names of the fields: uniqueBy() gets those of the input, and no defaults. If a part is optional, return a list such as [row.country, row.region ?? null], which has the same key as its JSON`,
   )
 }
 
@@ -41,10 +45,6 @@ export function generatedRevision(): Error {
   return refusedResult(
     'newestBy() returned a value that the schema generates, such as the current time, so an old record would replace its correction. Remove that default: a record without a revision counts as the oldest',
   )
-}
-
-export function noStoredRevision(index: number): Error {
-  return refusedResult(`${REVISION_RULE}, but does not for entry ${index}. Return null if that counts as the oldest`)
 }
 
 export function ownKey(): WalError {
@@ -73,6 +73,11 @@ export function mayLackIds(hasNewestBy: boolean): WalError {
 
 export function noRevision(key: string): WalError {
   return new WalError('WAL_INVALID_ENTRY', `${REVISION_RULE}, but does not for the id ${show(key)}`, { key })
+}
+
+export function noStoredRevision(key: string, index: number): WalError {
+  const message = `${REVISION_RULE}, but does not for entry ${index}, which has the id ${show(key)}. This record was not stored. Return null for that entry if it counts as the oldest.`
+  return new WalError('WAL_MISMATCH', message, { key, index })
 }
 
 export function deletedId(key: string, index: number): WalError {

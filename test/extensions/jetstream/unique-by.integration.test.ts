@@ -1,14 +1,16 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
-import { afterAll, expect, it, onTestFinished } from 'vitest'
+import { afterAll, expect, it, onTestFinished, vi } from 'vitest'
+import type { LogBackend } from '../../../src/common/backend/log.js'
 import { internalsOf } from '../../../src/common/internals.js'
 import { copyWal } from '../../../src/extensions/admin/index.js'
 import { backupFollower } from '../../../src/extensions/jetstream/backup.js'
 import { framesOf } from '../../../src/extensions/jetstream/inspect.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
-import { openWal, text, type Wal } from '../../../src/index.js'
+import { json, openWal, text, type Wal } from '../../../src/index.js'
 import { appendTo } from '../../../src/rxjs.js'
+import { importRows, type Row, row } from '../../helpers/corrections.js'
 import { openFollower, openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
 import { openLog } from '../../helpers/open-log.js'
@@ -32,6 +34,18 @@ it('stores each record once across a takeover', async () => {
   await rejection(store(replaced, '3', '4'))
   await store(successor, '4', '1')
   expect(await storedData(nats.nc, name)).toEqual(['1', '2', '3', '4'])
+})
+
+it.each([
+  ['json()', json<Row>()],
+  ['an upcast', json({ upcast: value => value as Row })],
+])('fetches the entries in bulk for a rerun in which every id is corrected, with %s', async (_, encoding) => {
+  const wal = (await openWriter(nats.nc, uniqueName(), { encoding } as object)) as unknown as Wal<Row>
+  const rows = Array.from({ length: 300 }, (_, n) => row(`id-${(n * n) % 41}`, n, n))
+  await importRows(wal, rows)
+  const fetches = vi.spyOn(internalsOf(wal)!.log as unknown as LogBackend<Row>, 'getStored')
+  expect(await importRows(wal, rows)).toMatchObject({ skippedChunks: 300 })
+  expect(fetches.mock.calls.length).toBeLessThan(10)
 })
 
 it('keeps the time of the deleted records in a copy to a file log', async () => {

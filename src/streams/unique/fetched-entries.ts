@@ -1,6 +1,4 @@
 import type { LogBackend } from '../../common/backend/log.js'
-import { isDeletion } from '../../common/deletions.js'
-import { isErased } from '../../common/erased.js'
 import type { Entry } from '../../common/types/entries.js'
 
 const MAX_FETCHED_ENTRIES = 512
@@ -16,7 +14,6 @@ export class FetchedEntries {
   /** Grows while the records repeat the entries in their order. */
   #length = 1
   #nextIndex = 0
-  #lastUsed = 0
   #isOutdated = false
 
   constructor(log: FetchedLog) {
@@ -26,15 +23,12 @@ export class FetchedEntries {
   get(index: number): Entry<Buffer> | undefined {
     const entry = this.#entries.get(index)
     if (entry === undefined) this.#wanted = index
-    else this.#lastUsed = index
     return entry
   }
 
-  /** Returns the index of the entry after the last used one, if that is loaded and has exactly this key and data. */
-  matchNext(key: string, data: Uint8Array): number | undefined {
-    const next = this.#entries.get(this.#lastUsed + 1)
-    if (next?.key !== key || isDeletion(next) || isErased(next) || !next.data.equals(data)) return undefined
-    return ++this.#lastUsed
+  /** Like get(), but a miss loads nothing. */
+  peek(index: number): Entry<Buffer> | undefined {
+    return this.#entries.get(index)
   }
 
   /** Lets the next load replace the entries. Until then they add up, because one record can need several. */

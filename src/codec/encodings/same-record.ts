@@ -1,0 +1,89 @@
+/* Tells whether a record that is sent again is the one that an entry has stored. */
+
+import type { Encoding, Entry } from '../../common/types/entries.js'
+import { builtin } from '../../util/builtins.js'
+import { decodeAsStored, encodeBytes, encodeData, inputFor, json, lineInputOf } from './encoding.js'
+import { differOnlyInGenerated } from './generated.js'
+import { attempt, differences, FAILED, valueAt, withValues } from './json-tree.js'
+import { encodeStructured, plainStructured, structuredWithoutPrototypes } from './structured.js'
+
+/** Equal values can have other bytes: encryption adds a nonce, and a sender may write properties in any order. */
+export function isSameRecord(
+  encoding: Encoding<never, unknown>,
+  stored: Entry<Buffer>,
+  sent: Buffer,
+  isNullAbsent = false,
+): boolean {
+  if (stored.data.equals(sent)) return true
+  const decoder = decoderForComparison(encoding)
+  if (decoder === undefined) return false
+  // The sizes of a custom encoding prove nothing, because it may pad or compress.
+  if (decoder !== encoding && isFarLonger(stored.data, sent)) return false
+
+  const storedValue = decodeAsStored(decoder, inputFor(decoder, stored.data), stored)
+  const sentValue = decodeAsStored(decoder, inputFor(decoder, sent), stored)
+  const isSent = (value: unknown) => builtin('util').isDeepStrictEqual(value, sentValue)
+  const isSame = isSent(storedValue) || (isNullAbsent && isSent(withNullsOf(sentValue, storedValue)))
+  return isSame && isPlainValue(sentValue)
+}
+
+/** Copies `stored`. Each field that is null in one record and absent in the other becomes as it is in `sent`. */
+function withNullsOf(sent: unknown, stored: unknown): unknown {
+  const empty = differences(stored, sent).filter(path => (valueAt(stored, path) ?? valueAt(sent, path)) == null)
+  return withValues(stored, empty, sent)
+}
+
+/**
+ * For a record that its schema has converted from `given` to `sent`. The first attempt may have stored it without that
+ * schema, or with other generated values, such as an id or the time.
+ */
+export function isSameInput(
+  encoding: Encoding<never, unknown>,
+  stored: Entry<Buffer>,
+  sent: Buffer,
+  given: Buffer | undefined,
+  isNullAbsent = false,
+): boolean {
+  if (given === undefined || given.length === 0) return false
+  if (isSameRecord(encoding, stored, given, isNullAbsent)) return true
+
+  const decoder = lineInputOf(encoding) === undefined ? encoding : PLAIN_JSON
+  if (decoder !== encoding && isFarLonger(stored.data, sent)) return false
+  const decode = (bytes: Uint8Array) => decodeAsStored(decoder, Buffer.from(bytes), stored)
+  const rerun = (record: unknown) => decode(encodeData(encoding, record as never))
+  const sentValue = decode(sent)
+  if (!isPlainValue(sentValue)) return false
+
+  const clockFields = clockFieldsOf.get(encoding) ?? new Map()
+  clockFieldsOf.set(encoding, clockFields)
+  const known = isNullAbsent ? withNullsOf(sentValue, decode(stored.data)) : decode(stored.data)
+  return differOnlyInGenerated(known, sentValue, decode(given), rerun, clockFields)
+}
+
+const clockFieldsOf = /* @__PURE__ */ new WeakMap<object, Map<string, boolean>>()
+
+/** A short input must not cost the decoding of a long record. An escape takes at most six bytes for one. */
+function isFarLonger(stored: Buffer, sent: Buffer): boolean {
+  return stored.length > 8 * sent.length + 8192
+}
+
+/**
+ * Returns undefined if only equal bytes are equal records. A custom `decode` beside a built-in `encode` is ignored, as an
+ * upcast is, because it may drop fields.
+ */
+function decoderForComparison(encoding: Encoding<never, unknown>): Encoding<never, unknown> | undefined {
+  if (encoding.encode === encodeBytes) return undefined
+  if (encoding.encode === encodeStructured) return structuredWithoutPrototypes()
+  const lineInput = lineInputOf(encoding)
+  if (lineInput === undefined) return encoding
+  // With `lossy`, different numbers can be rounded to the same value.
+  return lineInput.as === 'json' && !lineInput.lossy ? PLAIN_JSON : undefined
+}
+
+/** Creating an encoding costs more than comparing a record. */
+const PLAIN_JSON: Encoding<never, unknown> = /* @__PURE__ */ json()
+
+/** Instances of a class could differ in private fields, which no comparison sees. */
+function isPlainValue(value: unknown): boolean {
+  return attempt(() => plainStructured().encode(value)) !== FAILED
+}
