@@ -41,7 +41,12 @@ const instant = z
   .transform(toUtc)
 
 // z.coerce.number() would read an empty cell as 0, and a thousand that is written as 1.000 as 1.
-const digits = z.string().regex(/^[+-]?\d+(\.00?)?$/, 'must be a whole number without separators')
+const WHOLE_NUMBER = /^[+-]?\d+(\.00?)?$/
+// R writes 100000 as 1e+05. A spreadsheet rounds what it saves with E+11 or more, so such a cell is refused.
+const WITH_EXPONENT = /^[+-]?\d+(\.\d+)?(e\+?\d+|E\+?(0?\d|10))$/
+const digits = z
+  .string()
+  .refine(cell => WHOLE_NUMBER.test(cell) || WITH_EXPONENT.test(cell), 'must be a whole number without separators')
 const integer = z.union([z.int(), digits.transform(Number).pipe(z.int())], 'must be a whole number')
 
 const schema = z.object({
@@ -52,6 +57,7 @@ const schema = z.object({
 })
 
 type Row = z.input<typeof schema>
+type Sale = z.output<typeof schema>
 
 // 2. Open the log and its view. There is no retention, because any file can repeat or correct any earlier sale.
 
@@ -67,7 +73,7 @@ const running = total.subscribe()
 
 // 3. Stream each file into the log.
 
-const newestOfEachSale = { uniqueBy: (row: Row) => row.id, newestBy: (row: Row) => row.updated }
+const newestOfEachSale = { uniqueBy: (row: Row) => row.id, newestBy: (sale: Sale) => sale.updated }
 
 function report(place: string, error: Error): void {
   console.error(`${place}: ${error.message}`)
@@ -152,6 +158,7 @@ running.unsubscribe()
 await wal.close()
 
 // To import other data, change `schema`, newestOfEachSale and the view:
+// - If an id has several fields, let uniqueBy return a list: [row.shop, row.number].
 // - Let the pattern of `id` match only your ids. A spreadsheet saves 007 as 7, which would count as another sale.
 // - Name the fields in lowercase, because checkHeader() lowercases the names of the columns.
 // - An empty cell is null. If a column can be empty, such as `updated` before a correction, add .nullable() to it.

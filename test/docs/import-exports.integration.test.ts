@@ -51,6 +51,7 @@ it('reads the same rows from each form that a spreadsheet saves', async () => {
     'bom.csv': `\uFEFF${csvOf('bom')}`,
     'capitals.CSV': csvOf('capitals').replace(HEADER, 'ID,Time,Cents,Updated'),
     'empty-rows.csv': `\n${csvOf('empty-rows')},,,\n \n`,
+    'exponent.csv': csvOf('exponent').replace('1000', '1e+03'),
     'line-ends.csv': csvOf('line-ends').replace('\n', '\r\n').replace('Z\n', 'Z\r'),
     'offset.csv': csvOf('offset').replaceAll(TIME, '2026-01-02T08:00:00+02:00'),
     'offset-hours.csv': csvOf('offset-hours').replaceAll(TIME, '2026-01-02 04:00:00-02'),
@@ -63,7 +64,7 @@ it('reads the same rows from each form that a spreadsheet saves', async () => {
     'utf-16.csv': Buffer.from(`\uFEFF${csvOf('utf-16')}`, 'utf16le'),
   }
 
-  expect(await importFiles(files)).toEqual({ ended: 0, stdout: '14 sales, 1013 cents\n', errors: [] })
+  expect(await importFiles(files)).toEqual({ ended: 0, stdout: '15 sales, 1014 cents\n', errors: [] })
 })
 
 it('reports each bad row with its file and line, imports the rest, and exits with 1', async () => {
@@ -71,6 +72,8 @@ it('reports each bad row with its file and line, imports the rest, and exits wit
     rowOf('space', ' '),
     rowOf('quoted-space', '" "'),
     rowOf('thousand', '1.000'),
+    rowOf('fraction', '1.25e+01'),
+    rowOf('rounded', '1.23457E+11'),
     rowOf('1.23E+15', 1),
     rowOf('ambiguous-date', 1, '01/02/2026'),
     rowOf('first', 2),

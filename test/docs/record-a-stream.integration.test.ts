@@ -36,9 +36,9 @@ async function run(cwd: string, ...paths: string[]) {
   return { ended, stdout: program.stdout, stderr: program.stderr }
 }
 
-function record(cwd: string, lines: string[], name = 'payments.ndjson') {
-  writeFileSync(join(cwd, name), lines.join(''))
-  return run(cwd, name)
+function record(cwd: string, lines: string[]) {
+  writeFileSync(join(cwd, 'payments.ndjson'), lines.join(''))
+  return run(cwd, 'payments.ndjson')
 }
 
 async function runUntilKilled(cwd: string, index: number, paths: string[]): Promise<void> {
@@ -56,7 +56,7 @@ describe('the import of files', () => {
     ],
   ])('counts the newest version of each payment %s, through kills and in any order', async (_, code) => {
     const cwd = writeProgram(code)
-    const paths = writeExports(cwd)
+    const paths = writeExports(cwd).filter(path => path.endsWith('.ndjson'))
 
     await runUntilKilled(cwd, 1, paths)
     await runUntilKilled(cwd, 250, paths.toReversed())
@@ -69,9 +69,9 @@ describe('the import of files', () => {
   it("imports the page's two files, and drops a day whose only payment has moved", async () => {
     const cwd = writeProgram(PROGRAM)
     const blocks = readProjectFile(`docs/${PAGE}`).matchAll(/```text\n(.*?)```/gs)
-    const [csv, ndjson] = Array.from(blocks, ([, text]) => text!)
-    expect((await record(cwd, [csv!], 'payments.csv')).stdout).toBe('2026-01-01 { count: 1, cents: 350 }\n')
-    expect((await record(cwd, [ndjson!])).stdout).toBe('2026-01-01 { count: 1, cents: 300 }\n')
+    const [first, second] = Array.from(blocks, ([, text]) => text!)
+    expect((await record(cwd, [first!])).stdout).toBe('2026-01-01 { count: 1, cents: 350 }\n')
+    expect((await record(cwd, [second!])).stdout).toBe('2026-01-01 { count: 1, cents: 300 }\n')
     expect((await record(cwd, [lineOf(9, 1, { id: 'pay-1' })])).stdout).toBe('2026-01-09 { count: 1, cents: 2 }\n')
   })
 
@@ -80,15 +80,14 @@ describe('the import of files', () => {
     const changed = await record(cwd, [lineOf(1, 1), lineOf(1, 1, { cents: 5 })])
     expect(changed).toMatchObject({ ended: 1, stderr: expect.stringContaining('WAL_MISMATCH') })
 
-    const csv = ['id,time,cents,updated\n', 'blank,2026-01-01T00:00:00Z, ,2026-01-01T00:00:00Z\n']
-    const invalid = await record(cwd, csv, 'payments.csv')
+    const invalid = await record(cwd, [lineOf(1, 2, { cents: '' })])
     expect(invalid).toMatchObject({ ended: 1, stderr: expect.stringContaining('WAL_INVALID_ENTRY') })
 
     expect((await record(cwd, [lineOf(1, 1), lineOf(1, 2)])).stdout).toBe('2026-01-01 { count: 2, cents: 4 }\n')
   })
 
   it('resumes a file with a producer in place of ids', async () => {
-    const cwd = writeProgram(PROGRAM.replace(/^const options = .*/m, "const options = { producer: { id: 'monday' } }"))
+    const cwd = writeProgram(PROGRAM.replace(/uniqueBy: .*\n *newestBy: .*/, "producer: { id: 'monday' },"))
     writeFileSync(join(cwd, 'monday'), lineOf(1, 1).repeat(2000))
     await runUntilKilled(cwd, 1, ['monday'])
 
