@@ -40,6 +40,24 @@ describe.each(WRITE_STREAMS.filter(({ isAtomic }) => !isAtomic))('$method() of $
     expect(calls).toEqual(['1 stored', '2 stored', 'NaN failed', '4 failed', 'error'])
   })
 
+  test.each([
+    ['an invalid chunk', [1, Number.NaN, 3], [true, false, false]],
+    ['valid chunks', [1, 2, 3], [true, true, true]],
+  ])('calls back in order if it is aborted in the tick of %s', async (_, chunks, stored) => {
+    const { create } = await open()
+    const stop = new AbortController()
+    const stream = create('data', stop.signal).on('error', () => undefined)
+    const calls: [number, boolean][] = []
+    const answer = (n: number) => (error?: unknown) => calls.push([n, !error])
+    expect(() => stream.write(null, answer(-1))).toThrow(TypeError)
+    for (const [n, chunk] of chunks.entries()) stream.write(chunk, answer(n))
+    stop.abort()
+    stream.write(4, answer(3))
+    stream.end(answer(4))
+    await until(() => calls.length === 5)
+    expect(calls).toEqual([...[...stored, false, false].entries()])
+  })
+
   test.each(['queued', 'corked'])('stores %s chunks when it is disposed without end()', async state => {
     const { wal, create } = await open()
     const stream = create()

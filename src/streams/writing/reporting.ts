@@ -19,8 +19,10 @@ type ReportingClass<Options, Stream> = new (
 export function withReport<Options, Stream extends Writable>(Base: new (options: Options) => Stream) {
   class ReportingStream extends (Base as new (options: Options) => Writable) implements Reporting {
     readonly #appender: Appender<unknown, unknown>
-    /** The commit that the newest callback still waits for. */
-    #awaitedCommit: Promise<void> | undefined
+    /** By their number, the callbacks that have their outcome, and wait for an earlier one. */
+    readonly #ready = new Map<number, () => void>()
+    #callbacks = 0
+    #nextToRun = 0
 
     constructor(appender: Appender<unknown, unknown>, options: Options) {
       super(options)
@@ -31,16 +33,45 @@ export function withReport<Options, Stream extends Writable>(Base: new (options:
     }
 
     override write(chunk: unknown, encoding?: BufferEncoding | Callback, callback?: Callback): boolean {
-      if (typeof encoding === 'function') return this.#write(chunk, undefined, encoding)
-      return this.#write(chunk, encoding, typeof callback === 'function' ? callback : undefined)
+      if (typeof encoding === 'function') return this.#writeAndAnswer(chunk, undefined, encoding)
+      if (typeof callback === 'function') return this.#writeAndAnswer(chunk, encoding, callback)
+      return !this.#appender.isAbandoned && super.write(chunk, encoding as BufferEncoding)
     }
 
-    #write(chunk: unknown, encoding: BufferEncoding | undefined, callback: Callback | undefined): boolean {
-      if (!this.#appender.isAbandoned)
-        return super.write(chunk, encoding as BufferEncoding, callback && this.#afterCommit(callback))
-      // A source may still be piped in. A write after end() would destroy the chunks that disposal is storing.
-      if (callback !== undefined) nextTick(callback, destroyedError())
-      return false
+    override end(...args: unknown[]): this {
+      const callback = args.find(arg => typeof arg === 'function') as Callback | undefined
+      const end = (answer?: Callback) => super.end(...(args.map(arg => (arg === callback ? answer : arg)) as []))
+      return callback === undefined ? end() : this.#inOrder(callback, end)
+    }
+
+    #writeAndAnswer(chunk: unknown, encoding: BufferEncoding | undefined, callback: Callback): boolean {
+      return this.#inOrder(callback, answer => {
+        if (!this.#appender.isAbandoned) return super.write(chunk, encoding!, this.#afterCommit(answer))
+        // A source may still be piped in. A write after end() would destroy the chunks that disposal is storing.
+        nextTick(answer, destroyedError())
+        return false
+      })
+    }
+
+    /** A sender can match answers by their order, but failures are known before commits, and Node.js reorders them at destroy(). */
+    #inOrder<Result>(callback: Callback, call: (answer: Callback) => Result): Result {
+      const number = this.#callbacks++
+      try {
+        return call(error => this.#runInTurn(number, () => callback(error)))
+      } catch (error) {
+        // A call that throws, as for a null chunk, never calls back.
+        this.#callbacks--
+        throw error
+      }
+    }
+
+    #runInTurn(number: number, answer: () => void): void {
+      this.#ready.set(number, answer)
+      while (this.#ready.has(this.#nextToRun)) {
+        const run = this.#ready.get(this.#nextToRun)!
+        this.#ready.delete(this.#nextToRun++)
+        run()
+      }
     }
 
     /** Only the caller's callback waits, and not the next chunk. pipeline() and loggers pass none, so they pay nothing. */
@@ -49,16 +80,8 @@ export function withReport<Options, Stream extends Writable>(Base: new (options:
       return error => {
         // After a tail truncation, other entries can commit at the indexes of this chunk.
         const failure = error ?? ((this.errored as WalError | null)?.lost === 'after' ? this.errored : undefined)
-        // A failure must not overtake earlier callbacks, or a sender that matches answers by their order would mix them up.
-        // If the stream is aborted in the tick in which an invalid record was written, later callbacks can still run
-        // first. Each has its own outcome.
-        const commit = failure ? this.#awaitedCommit : this.#appender.committed()
-        if (commit === undefined) return callback(failure)
-        this.#awaitedCommit = commit
-        settle(commit, commitError => {
-          if (this.#awaitedCommit === commit) this.#awaitedCommit = undefined
-          callback(failure ?? commitError)
-        })
+        if (failure) callback(failure)
+        else settle(this.#appender.committed(), callback)
       }
     }
 
