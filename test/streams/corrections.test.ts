@@ -4,6 +4,7 @@ import { pipeline } from 'node:stream/promises'
 import { lastValueFrom, Subject, toArray } from 'rxjs'
 import { describe, expect, it, vi } from 'vitest'
 import { z } from 'zod'
+import { internalsOf } from '../../src/common/internals.js'
 import { backupWal, copyWal } from '../../src/extensions/admin/index.js'
 import { openMemoryWal, SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { type Encoding, json, structured, type Wal } from '../../src/index.js'
@@ -163,6 +164,15 @@ it('compares a newer record of a deleted id with only its newest version', async
   const newestBy = ({ revision }: Row) => seen.push(revision) && revision
   await walError(importRows(wal, [row('a', 9, 900)], { newestBy }), 'WAL_MISMATCH')
   expect(seen).toEqual([9, 3])
+})
+
+it('matches a rerun of corrections in their order, without a lookup for each', async () => {
+  const wal = await simulatedFixtures()().openAs(json<Row>())
+  const exportOf = (revision: number) => Array.from({ length: 200 }, (_, n) => row(`id-${n}`, revision, n))
+  for (const revision of [1, 2]) await importRows(wal, exportOf(revision))
+  const lookups = vi.spyOn(internalsOf(wal)!.log.writer!.conditions, 'latest')
+  expect(await importRows(wal, exportOf(2))).toMatchObject({ skippedChunks: 200 })
+  expect(lookups.mock.calls.length).toBeLessThan(20)
 })
 
 it('applies rotateBy to a correction', async () => {

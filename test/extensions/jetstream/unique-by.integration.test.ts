@@ -6,6 +6,7 @@ import type { LogBackend } from '../../../src/common/backend/log.js'
 import { internalsOf } from '../../../src/common/internals.js'
 import { copyWal } from '../../../src/extensions/admin/index.js'
 import { backupFollower } from '../../../src/extensions/jetstream/backup.js'
+import { openJetStreamWal } from '../../../src/extensions/jetstream/index.js'
 import { framesOf } from '../../../src/extensions/jetstream/inspect.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { json, openWal, text, type Wal } from '../../../src/index.js'
@@ -40,7 +41,7 @@ it.each([
   ['json()', json<Row>()],
   ['an upcast', json({ upcast: value => value as Row })],
 ])('fetches the entries in bulk for a rerun in which every id is corrected, with %s', async (_, encoding) => {
-  const wal = (await openWriter(nats.nc, uniqueName(), { encoding } as object)) as unknown as Wal<Row>
+  await using wal = await openJetStreamWal(nats.nc, uniqueName(), { encoding, durability: 'quorum' })
   const rows = Array.from({ length: 300 }, (_, n) => row(`id-${(n * n) % 41}`, n, n))
   await importRows(wal, rows)
   const fetches = vi.spyOn(internalsOf(wal)!.log as unknown as LogBackend<Row>, 'getStored')
