@@ -40,7 +40,7 @@ const TESTS = {
     commands: ['--single-threaded-gc --min-semi-space-size=32 scripts/simulate.mjs'],
   },
   recorder: {
-    about: 'The recorder example on a year of weather, through 30 kills, and through power losses: [-t PATTERN]',
+    about: 'The recorder example on a year of weather, through 30 kills: [-t PATTERN]',
     commands: [BUILD, `${VITEST} test/examples/recorder.integration.test.ts`],
     env: inFull,
   },
@@ -68,7 +68,7 @@ const TESTS = {
     env: inFull,
   },
   failover: {
-    about: "Killed NATS servers, and the guide's program after the loss of a machine",
+    about: "Killed NATS servers, and the guide's program beside a server that is cut off",
     commands: [BUILD, `${VITEST} test/extensions/jetstream/failover.integration.test.ts`],
     env: inFull,
   },
