@@ -85,14 +85,12 @@ export const RELEASE_PREFIXES = [
   'test/system/crash/crash.',
   'test/system/erasure/',
   'test/system/guard/memory.',
-  'test/system/hosts-drill/',
   'test/system/matrix/',
   'test/system/mounts/',
   'test/system/repair/',
   'test/system/serializability/',
   'test/system/simulation/simulation.',
   'test/system/states/',
-  'test/system/status-drill/',
   'test/system/timing/',
 ]
 

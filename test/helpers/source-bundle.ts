@@ -40,6 +40,7 @@ export function sourceBundle(): Plugin {
 
 /** Vitest calls this before it starts a worker. */
 export async function setup(): Promise<void> {
+  if (!existsSync(fromRoot('build/inspector-page.json'))) throw new Error('Run `npm run build` once before the tests.')
   const files = readdirSync(fromRoot('src'), { recursive: true, encoding: 'utf8' }).map(withSlashes).sort()
   // The command runs when its entry is loaded.
   const modules = files.filter(file => /(?<!\.d)\.ts$/.test(file) && file !== 'cli/bin.ts')
