@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { parseArgs } from 'node:util'
 import { measure } from './lib/measure.mjs'
-import { PUBLISHED } from './lib/published.mjs'
+import { PUBLISHED, README_ROWS } from './lib/published.mjs'
 import { costRatio, formatResult, publish, writeTables } from './lib/report.mjs'
 import { workloads } from './workloads/index.mjs'
 
@@ -16,6 +16,7 @@ const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
   --processes N      fresh processes per side of a --base comparison (default 5)
   --threshold N      slowdown in percent that counts as a regression (default 10)
   --publish          run all published workloads, and replace bench/results and the tables
+  --readme           with --publish, run and replace only the README's rows
   --tables           only generate the tables again from bench/results
   --rounds N         measured rounds per contender (default 5)
   --scale N          multiply data sizes by N (default 1)
@@ -24,6 +25,8 @@ const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
 const ROOT = fileURLToPath(new URL('..', import.meta.url))
 const SCRATCH = join(ROOT, 'bench/scratch')
 const TMPFS_MAGIC = 0x01021994
+/** V8's decisions last for the life of a process, so the rounds of a single one can all be off by the same factor. */
+const PUBLISHED_PROCESSES = 3
 
 const { values: options, positionals: names } = parseArgs({
   allowPositionals: true,
@@ -32,6 +35,7 @@ const { values: options, positionals: names } = parseArgs({
     processes: { type: 'string', default: '5' },
     threshold: { type: 'string', default: '10' },
     publish: { type: 'boolean' },
+    readme: { type: 'boolean' },
     tables: { type: 'boolean' },
     rounds: { type: 'string', default: '5' },
     scale: { type: 'string', default: '1' },
@@ -52,6 +56,7 @@ async function main() {
   const [rounds, scale, threshold, processes] = ['rounds', 'scale', 'threshold', 'processes'].map(positiveNumber)
   if (options.publish && (options.base || options.cpu || names.length > 0))
     fail('--publish runs every published workload, so it takes no names, --base or --cpu.')
+  if (options.readme && !options.publish) fail('--readme needs --publish.')
   mkdirSync(SCRATCH, { recursive: true })
   if (statfsSync(SCRATCH).type === TMPFS_MAGIC) fail(`${SCRATCH} is on tmpfs, where fsync does nothing. Use a disk.`)
   const base = options.base && buildBase(options.base)
@@ -79,13 +84,24 @@ async function main() {
     }
   }
   if (!options.publish) return
-  const missing = PUBLISHED.filter(name => !results.some(result => result.name === name && !result.skipped))
+  const missing = publishedNames().filter(name => !results.some(result => result.name === name && !result.skipped))
   if (missing.length > 0) fail(`Nothing was published, because these failed or were skipped: ${missing.join(', ')}.`)
-  publish(ROOT, results, { directory, rounds, scale, wasBusy })
+  publish(ROOT, results, {
+    directory,
+    processes: PUBLISHED_PROCESSES,
+    rounds,
+    scale,
+    wasBusy,
+    isReadmeOnly: options.readme,
+  })
+}
+
+function publishedNames() {
+  return [...new Set([...Object.keys(README_ROWS), ...(options.readme ? [] : PUBLISHED)])]
 }
 
 function selectWorkloads() {
-  if (options.publish) return workloads.filter(({ name }) => PUBLISHED.includes(name))
+  if (options.publish) return workloads.filter(({ name }) => publishedNames().includes(name))
   if (names.length === 0) return workloads.filter(({ isOptIn }) => !isOptIn)
 
   const matches = (workload, name) => workload.name === name || workload.group === name
@@ -101,7 +117,8 @@ function compareContenders(workload, settings) {
     if (reason) console.log(`${workload.name.padEnd(22)} skipped ${contender}: ${reason}`)
     else entrants.push({ label: contender, contender, root: ROOT })
   }
-  const processes = Math.min(workload.processes ?? 1, settings.rounds)
+  const leastProcesses = options.publish && !workload.singleRound ? PUBLISHED_PROCESSES : 1
+  const processes = Math.max(leastProcesses, Math.min(workload.processes ?? 1, settings.rounds))
   return measure(workload, entrants, { ...settings, processes, rounds: Math.ceil(settings.rounds / processes) })
 }
 

@@ -7,7 +7,7 @@ const { examplesTable, pageSection, readmeSection, resultTable } = await import(
 )
 
 const { PUBLISHED } = await import(new URL('../bench/lib/published.mjs', import.meta.url).href)
-const storedRun = () => JSON.parse(readProjectFile('bench/results/latest.json'))
+const storedRun = (name = 'latest') => JSON.parse(readProjectFile(`bench/results/${name}.json`))
 
 it.each([
   [
@@ -24,34 +24,29 @@ it.each([
   ['MiB', { SQLite: [1000, 1500] }, '1K–1.5K | 2× the size'],
   ['µs CPU', { SQLite: [8000, 12_000] }, '8K–12K | **0.25× the CPU**'],
   ['syncs', { SQLite: [1000, 1500] }, '1K–1.5K | 2× as many'],
-  // Ranges that overlap, as they are printed.
-  ['ms', { SQLite: [3040, 4500] }, '3K–4.5K | 1.5× faster (within the noise)'],
-  ['ms', { SQLite: [1400, 2100] }, '1.4K–2.1K | 1.4× slower (within the noise)'],
-  ['ms', { SQLite: [2900, 9000], LMDB: [3200, 3300] }, '2.9K–9K | LMDB: 3.2K–3.3K | 1.1× faster (within the noise)'],
-  ['ms', { SQLite: [1900, 2900] }, '1.9K–2.9K | 1.03× slower (within the noise)'],
+  // The ranges overlap, but one side wins every pair.
+  ['ms', { SQLite: [1400, 2100] }, '1.4K–2.1K | 1.4× slower'],
+  ['ms', { SQLite: [1950, 2900] }, '2K–2.9K | 1.03× slower'],
+  ['ms', { SQLite: [2100, 2000] }, '2K–2.1K | 1.5× slower (within the noise)'],
   ['ms', { SQLite: [2000, 3000] }, '2K–3K | the same'],
-  ['ms', { SQLite: [200, 2100], LMDB: [1000, 1500] }, '200–2.1K | LMDB: 1K–1.5K | 2× slower'],
-])('prints the ratio of medians to the best peer: %s, %j', (unit, peers, cells) => {
+  ['ms', { SQLite: [200, 4000], LMDB: [1000, 1500] }, '200–4K | LMDB: 1K–1.5K | 10× slower'],
+])('prints the median ratio of the pairs with the best peer: %s, %j', (unit, peers, cells) => {
   const table = resultTable([{ title: 'Row', unit, samples: { 'walrus-wal': [2000, 3000], ...peers } }])
   expect(table.split('\n')[2]).toBe(`| Row (${unit}) | 2K–3K | ${cells} |`)
 })
 
-it("prints the ratio of the README's two medians, although the rounds pair differently", () => {
-  const samples = { 'walrus-wal': [1000, 2140, 2200], peer: [3000, 4500, 3560] }
-  const [table] = readmeSection({
-    node: '24.1.0',
-    scale: 1,
-    results: [{ name: 'logs-lone', unit: 'entries/s', samples }],
-  })
-  expect(table).toContain('| 2.1K | peer: 3.6K | 1.7× slower |')
+it('prints the ratio of the pairs in the README, and not that of its two medians', () => {
+  const samples = { 'walrus-wal': [1000, 2000, 4000], peer: [1200, 5000, 4800] }
+  const results = [{ name: 'append-blocking', unit: 'entries/s', samples }]
+  expect(readmeSection({ node: '24.1.0', scale: 1, results })[0]).toContain('| 2K | peer: 4.8K | 1.2× slower |')
 })
 
 it('shows the best peer in the README, with the caveats of the run', () => {
   const samples = { 'walrus-wal': [19, 20, 21], slow: [1, 2, 3], fast: [38, 40, 42] }
-  const results = [{ name: 'logs-lone', unit: 'entries/s', samples }]
+  const results = [{ name: 'append-1-writer', unit: 'entries/s', samples }]
   const [table, notes] = readmeSection({ node: '24.1.0', machine: 'Linux', scale: 1, wasBusy: true, results })
-  expect(table).toMatch(/one caller, synchronous in the peer \(entries\/s\) \| 20 \| fast: 40 \| 2× slower \|$/)
-  expect(notes).toMatch(/^Medians on Node.js 24,.*\nMeasured on Linux\.\n.*unreliable.*$/)
+  expect(table).toMatch(/a peer that blocks \(entries\/s\) \| 20 \| fast: 40 \| 2× slower \|$/)
+  expect(notes).toMatch(/^Medians on Node.js 24\..*\nMeasured on Linux\.\n.*unreliable.*$/)
 })
 
 it('shows a time in the README as seconds', () => {
@@ -66,9 +61,10 @@ it('has one stored run, with every published workload and no other', () => {
   expect(names.toSorted()).toEqual(PUBLISHED.toSorted())
 })
 
-it('shows the stored run in the results and in the README', () => {
-  expect(readProjectFile('bench/results/README.md')).toContain(pageSection(fromRoot('.'), storedRun()).join('\n\n'))
-  expect(readProjectFile('README.md')).toContain(readmeSection(storedRun()).join('\n\n'))
+it('shows the stored runs in the results and in the README', () => {
+  const page = pageSection(fromRoot('.'), storedRun(), storedRun('readme'))
+  expect(readProjectFile('bench/results/README.md')).toContain(page.join('\n\n'))
+  expect(readProjectFile('README.md')).toContain(readmeSection(storedRun('readme')).join('\n\n'))
 })
 
 it('prints the CPU time of an example beside its line counts, whether it wins or loses', () => {

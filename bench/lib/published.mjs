@@ -2,14 +2,7 @@
 
 /** The results page, by heading. A row belongs here if a user could choose a store by it, whether we win or lose. */
 export const SECTIONS = {
-  'The pipeline': [
-    'unique-random',
-    'unique-rising',
-    'payments-unique',
-    'payments-bulk',
-    'payments-live',
-    'imports-corrections',
-  ],
+  'The pipeline': ['unique-random', 'unique-rising', 'payments-unique', 'payments-bulk', 'imports-corrections'],
   'Against other logs': [
     'logs-syncs',
     'logs-callers',
@@ -54,11 +47,15 @@ export const SECTIONS = {
 
 export const PUBLISHED = Object.values(SECTIONS).flat()
 
-/** The README's table, by workload. It must keep rows that walrus-wal loses. */
+/** The README's table, by workload. It compares like with like, and must keep rows that walrus-wal loses. */
 export const README_ROWS = {
   'unique-random': 'A pipeline with `uniqueBy`, for each of a million lines with random ids',
   'payments-unique': 'The program of "Record a stream", for a million payments with rising ids',
+  'payments-live': 'The same without ids, for 4,000 payments that arrive one each millisecond',
   'append-100-writers': 'Durable appends from 100 callers',
-  'logs-lone': 'Durable appends from one caller, synchronous in the peer',
+  'append-free-loop': 'From one caller, with both event loops free',
+  'append-blocking': 'From one caller, with both sides blocking',
+  'append-1-writer': 'From one caller, our default against a peer that blocks',
   'service-memory': 'Peak memory of a whole service, after 5,000 uploads',
+  recovery: 'Start after `kill -9`, with the loading of code',
 }

@@ -13,12 +13,14 @@ export async function sqliteInWorker({ directory }) {
   worker.on('message', count => {
     for (const resolve of waiting.splice(0, count)) resolve()
   })
+  function append(value) {
+    worker.postMessage(value)
+    return new Promise(resolve => waiting.push(resolve))
+  }
   return {
     ...reader,
-    append(value) {
-      worker.postMessage(value)
-      return new Promise(resolve => waiting.push(resolve))
-    },
+    append,
+    appendAlone: append,
     async close() {
       await worker.terminate()
       reader.close()
@@ -33,7 +35,8 @@ if (!isMainThread) {
     const values = [first]
     for (let next = receiveMessageOnPort(parentPort); next; next = receiveMessageOnPort(parentPort))
       values.push(next.message)
-    writer.appendBatch(values)
+    if (values.length === 1) writer.appendAlone(first)
+    else writer.appendBatch(values)
     parentPort.postMessage(values.length)
   })
   parentPort.postMessage('ready')

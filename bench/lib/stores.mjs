@@ -38,11 +38,12 @@ export function groupCommit(appendBatch) {
 
 /** `append` is for concurrent callers. `appendAlone` is for a single caller, who gains nothing from group commit. */
 export const stores = {
-  async 'walrus-wal'({ root, directory, payload, compression, isBounded }) {
+  async 'walrus-wal'({ root, directory, payload, compression, isBounded, blocking }) {
     const walrus = await importBuild(root)
     const wal = await walrus.openWal(directory, {
       encoding: walrus[payload](),
       ...(compression && { compression }),
+      ...(blocking && { blocking }),
       ...(isBounded && { segmentMaxBytes: 8 * 2 ** 20, retention: { maxBytes: 64 * 2 ** 20 } }),
     })
     return {

@@ -32,6 +32,8 @@ const LIVE = { count: 4000, everyMs: 1 }
 const common = {
   unit: 'ms CPU',
   warmUpMs: 0,
+  maxRounds: 1,
+  processes: 3,
   skip: () => Number.parseInt(process.versions.node, 10) < 24 && 'needs Node.js 24',
 }
 
@@ -52,10 +54,6 @@ export const payments = [
     name: 'payments-live',
     title: 'The same for 4,000 payments, from a source that gives one each millisecond',
     ...common,
-    contenders: {
-      'walrus-wal': contender('walrus.mjs', LIVE),
-      SQLite: contender('sqlite.mjs', LIVE),
-      'SQLite with a commit every 10 ms': contender('sqlite.mjs', { ...LIVE, commitMs: 10 }),
-    },
+    contenders: { 'walrus-wal': contender('walrus.mjs', LIVE), SQLite: contender('sqlite.mjs', LIVE) },
   },
 ]

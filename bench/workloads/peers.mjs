@@ -10,6 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { payloads, random, times } from '../lib/data.mjs'
 import { loadFlights } from '../lib/records.mjs'
+import { sqliteInWorker } from '../lib/sqlite-worker.mjs'
 import { stores } from '../lib/stores.mjs'
 import { commandContender, histories } from './commands.mjs'
 import { drainMemory } from './drain-memory.mjs'
@@ -33,12 +34,12 @@ const forEachStore = setUp =>
   Object.fromEntries(Object.keys(stores).map(name => [name, context => setUp(name, context)]))
 
 /** Opens an empty store, and reopens it after the last round to check that it contains every value from `next()`. */
-async function openCheckedStore(name, context, payload) {
-  const store = await stores[name]({ ...context, payload })
+async function openCheckedStore(open, context, payload) {
+  const store = await open({ ...context, payload })
   let count = 0
   context.after(async () => {
     await store.close()
-    const reopened = await stores[name]({ ...context, payload })
+    const reopened = await open({ ...context, payload })
     assert.equal(reopened.lastIndex(), count)
     for (const index of times(100, () => random(count))) assert.deepEqual(reopened.get(index), payloads[payload](index))
     await reopened.close()
@@ -46,17 +47,29 @@ async function openCheckedStore(name, context, payload) {
   return { store, next: () => payloads[payload](++count), count: () => count }
 }
 
-function writeWorkload(payload, write) {
-  const contenders = forEachStore(async (name, context) => {
-    const { store, next, count } = await openCheckedStore(name, context, payload)
+function writeWorkload(payload, write, openers = stores) {
+  const contender = open => async context => {
+    const { store, next, count } = await openCheckedStore(open, context, payload)
     return async () => {
       const before = count()
       await write(store, next)
       return count() - before
     }
-  })
+  }
+  const contenders = Object.fromEntries(Object.entries(openers).map(([name, open]) => [name, contender(open)]))
   return { unit: 'entries/s', contenders }
 }
+
+const appendAlone = (store, next) => store.appendAlone(next())
+
+/** One caller is slow, so V8 needs longer to see enough calls. */
+const loneWorkload = openers => ({ ...writeWorkload('json', appendAlone, openers), warmUpMs: 1500 })
+
+const lacksBlocking = ({ walrus, directory }) =>
+  walrus.openWal(join(directory, 'probe'), { blocking: true }).then(
+    wal => wal.close(),
+    () => 'needs the option blocking',
+  )
 
 function appendConcurrently(store, next) {
   const writer = async () => {
@@ -173,7 +186,7 @@ function startMemoryWorkload() {
 /** Appends at a fixed rate from a 1 ms timer. `summarize` gets the time that the event loop was busy between ticks. */
 function eventLoopWorkload(unit, summarize) {
   const contenders = forEachStore(async (name, context) => {
-    const { store, next } = await openCheckedStore(name, context, 'json')
+    const { store, next } = await openCheckedStore(stores[name], context, 'json')
     return async () => {
       const start = performance.now()
       const appends = []
@@ -257,7 +270,21 @@ export const jobs = [
   {
     name: 'append-1-writer',
     title: 'A lone `append()`',
-    ...writeWorkload('json', (store, next) => store.appendAlone(next())),
+    ...loneWorkload(stores),
+  },
+  {
+    name: 'append-free-loop',
+    title: 'A lone `append()`, with a free event loop on both sides',
+    ...loneWorkload({ 'walrus-wal': stores['walrus-wal'], 'SQLite in a worker': sqliteInWorker }),
+  },
+  {
+    name: 'append-blocking',
+    title: 'A lone `append()`, with `blocking: true`',
+    skip: lacksBlocking,
+    ...loneWorkload({
+      'walrus-wal': context => stores['walrus-wal']({ ...context, blocking: true }),
+      SQLite: stores.SQLite,
+    }),
   },
   steadyStateJob,
 ].map(inTwoProcesses)

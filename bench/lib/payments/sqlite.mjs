@@ -1,7 +1,6 @@
 // The twin of walrus.mjs. One transaction stores payments and their sum.
 //
-// In bulk, it commits every 10,000 payments. With a live source, it commits `commitMs` after the first uncommitted one, or
-// without that setting, once per event loop iteration.
+// In bulk, it commits every 10,000 payments. With a live source, it commits as often as the log does.
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { Readable, Writable } from 'node:stream'
@@ -9,6 +8,8 @@ import { pipeline } from 'node:stream/promises'
 import { sourceOf } from './source.mjs'
 
 const BULK_PAYMENTS = 10_000
+/** `lingerMs` in src/common/tuning.ts. */
+const LIVE_COMMIT_MS = 50
 
 const config = JSON.parse(process.argv[2])
 const db = new DatabaseSync(join(config.directory, 'payments.db'))
@@ -34,11 +35,6 @@ function commit() {
   db.exec('COMMIT; BEGIN')
 }
 
-function scheduleCommit() {
-  if (config.commitMs === undefined) setImmediate(commit)
-  else setTimeout(commit, config.commitMs)
-}
-
 /** Returns what the payment adds to the sum. */
 function store(payment) {
   if (config.hasIds) return insert.run(payment.id, JSON.stringify(payment)).changes * payment.cents
@@ -49,7 +45,7 @@ function store(payment) {
 function write(payment, _, done) {
   sum += store(payment)
   uncommitted++
-  if (config.everyMs && uncommitted === 1) scheduleCommit()
+  if (config.everyMs && uncommitted === 1) setTimeout(commit, LIVE_COMMIT_MS)
   if (uncommitted === BULK_PAYMENTS) commit()
   done()
 }
