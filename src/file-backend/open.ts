@@ -102,8 +102,7 @@ export async function openWith(
   const requested = absolutePath(directory, userOptions.fileSystem)
   const baseFs = (userOptions.fileSystem as FileSystem | undefined) ?? nodeFileSystem
   const path = await resolveDirectory(baseFs, requested, options)
-  const ownFs = await fileSystemFor(path, options, baseFs)
-  const fs = options.blocking ? withBlockingWrites(ownFs) : ownFs
+  const fs = await fileSystemFor(path, options, baseFs)
   const { lock, forceUnlock, lockTimeoutMs: timeoutMs, signal } = options
   const acquired = await takeLock({
     fs,
@@ -120,7 +119,8 @@ export async function openWith(
     const consumers = `${path}/${CONSUMERS_NAME}`
     const files = await listFiles(fs, consumers)
     const opened = await openStore({
-      fs,
+      // Backups, compression, indexes and checkpoints stay in the thread pool, because no append waits for them.
+      fs: options.blocking ? withBlockingWrites(fs) : fs,
       clock,
       directory: path,
       logger: options.logger,
