@@ -302,7 +302,7 @@ export class AppendConditions {
     const firstIndex = watermarks.plannedFirstIndex
     const keys = this.#host.acceptedKeys()
     const index = keys.newest(lookupKey.set(key))
-    // A failure has taken this entry back.
+    // A failed log falls back to its durable entries, but `keys` still lists later ones, such as 12 if only 10 are durable.
     if (index > watermarks.lastIndex) return findLatest(keyIndex, key, { firstIndex, lastIndex: watermarks.lastIndex })
     if (index >= firstIndex)
       return { index, version: keys.versionAt(index)!, firstVersion: keys.deletions?.versionAt(index) }

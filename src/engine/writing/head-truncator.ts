@@ -34,11 +34,12 @@ interface HeadWriter {
  * appends are accepted while it waits. It frees space, so it may overtake the commits of a paused log.
  */
 export class HeadTruncator {
+  /** See `LogControl`. */
+  removal: Promise<void> | undefined
   readonly #writer: HeadWriter
   readonly #watermarks: Watermarks
   readonly #clock: Clock
   readonly #publisher: EventPublisher
-  #removal: Promise<void> | undefined
   /** The queued calls with `keepHeld`. They do not count in `plannedFirstIndex`, because a hold may stop them anywhere. */
   readonly #unheldTruncations = new Set<{ index: number; findHold: FindHold }>()
   #isTruncatingUnheldPart = false
@@ -177,15 +178,10 @@ export class HeadTruncator {
   #whileRemoving(remove: () => Promise<void>): Promise<void> {
     const removing = remove()
     const forget = () => {
-      this.#removal = undefined
+      this.removal = undefined
     }
-    this.#removal = removing.then(forget, forget)
+    this.removal = removing.then(forget, forget)
     return removing
-  }
-
-  /** See `LogControl`. */
-  get removal(): Promise<void> | undefined {
-    return this.#removal
   }
 }
 
