@@ -11,7 +11,8 @@ export interface LogBounds {
   readonly failure: WalError | undefined
   /** See `LogReader`. */
   readonly endAtFailure?: number
-  readonly isClosed: boolean
+  /** Set by close(): in a file writer after the last commit, and in any other log at once. */
+  readonly refusesReads: boolean
 }
 
 type Acknowledged = Pick<LogBounds, 'committedIndex' | 'endAtFailure' | 'failure'>
@@ -53,17 +54,17 @@ export function assertExpected(expected: number, lastIndex: number): void {
 
 /** Throws unless the log is open and `index` is a committed, retained entry. */
 export function assertReadable(index: number, bounds: LogBounds): void {
-  const { firstIndex, committedIndex, isClosed } = bounds
-  if (!Number.isSafeInteger(index) || index < firstIndex || index > committedIndex || isClosed)
+  const { firstIndex, committedIndex, refusesReads } = bounds
+  if (!Number.isSafeInteger(index) || index < firstIndex || index > committedIndex || refusesReads)
     throwUnreadable(index, bounds)
 }
 
 function throwUnreadable(
   index: number,
-  { firstIndex, lastIndex, committedIndex, failure, name, isClosed }: LogBounds,
+  { firstIndex, lastIndex, committedIndex, failure, name, refusesReads }: LogBounds,
 ): never {
   if (typeof index !== 'number') throw wrongType(`An index must be a number, got ${show(index)}`)
-  if (isClosed) throw logClosed(name)
+  if (refusesReads) throw logClosed(name)
   const range = { index, firstIndex, lastIndex: committedIndex }
   if (!Number.isSafeInteger(index) || index < 1)
     throw outOfRange(`An index must be a positive integer, got ${index}.`, range)

@@ -5,8 +5,7 @@ import type { FileSystem } from '../common/backend/file-system.js'
 import type { FindHold } from '../common/backend/holds.js'
 import type { BackupOptions, LogBackend, StoredEntries } from '../common/backend/log.js'
 import { SUPPORTS_ALL } from '../common/capabilities.js'
-import { EndListeners } from '../common/end-listeners.js'
-import { logClosed, type WalError } from '../common/errors.js'
+import { logClosed } from '../common/errors.js'
 import type { ResolvedOptions } from '../common/options.js'
 import { isClosing, isWorking, type LogStatus } from '../common/status.js'
 import type { Sizes } from '../common/tuning.js'
@@ -24,7 +23,7 @@ import { EventPublisher } from '../engine/event-publisher.js'
 import { Holds } from '../engine/holds.js'
 import type { BaseCursor } from '../engine/reading/base-cursor.js'
 import { RetentionReports } from '../engine/retention-reports.js'
-import { WriterLog } from '../engine/writing/writer-log.js'
+import { WritableBackend } from '../engine/writing/writable-backend.js'
 import { waitForDescriptor } from '../file-system/descriptor-wait.js'
 import { isNoSpace } from '../file-system/errno.js'
 import { ioError } from '../file-system/io-error.js'
@@ -36,9 +35,9 @@ import { bestEffort } from '../util/promises.js'
 import { Roster } from '../util/roster.js'
 import { type BackupHost, Backups } from './backups.js'
 import { IndexWriter } from './index-writer.js'
+import { FileKeyIndex } from './keys/key-index.js'
 import { DecodedReads } from './reading/decoded-reads.js'
 import { EntryMatcher } from './reading/entry-matcher.js'
-import { FileKeyIndex } from './reading/key-index.js'
 import { type ReadableState, ReadSide } from './reading/read-side.js'
 import { DiskUsage } from './retention/disk-usage.js'
 import { RetentionManager } from './retention/retention-manager.js'
@@ -73,7 +72,7 @@ export interface FileLogConfig<In, Out> {
 }
 
 /** The file backend. Connects the writer to readers, retention, rotation, index files and backups. */
-export class FileLog<In, Out> extends WriterLog<In> implements LogBackend<Out, In>, ReadableState {
+export class FileLog<In, Out> extends WritableBackend<In> implements LogBackend<Out, In>, ReadableState {
   readonly name: string
   readonly directory: string
   readonly supports = SUPPORTS_ALL
@@ -91,7 +90,6 @@ export class FileLog<In, Out> extends WriterLog<In> implements LogBackend<Out, I
   readonly states: StateFiles
   readonly openCursors = new Roster<BaseCursor<Out>>()
   readonly #reads: DecodedReads<Out>
-  readonly #endListeners = new EndListeners(() => this.failure)
   readonly #stopRotation: () => void
   readonly retention: RetentionManager
   readonly #backups: Backups
@@ -326,17 +324,13 @@ export class FileLog<In, Out> extends WriterLog<In> implements LogBackend<Out, I
   }
 
   /** False while close() commits the queue, so that cursors still deliver the final commits. */
-  get isClosed(): boolean {
+  get refusesReads(): boolean {
     return this.isStorageClosed
   }
 
   async settled(): Promise<void> {
     await (this.#config.options.sync.kind === 'never' ? this.writer.flush() : this.writer.sync())
     await this.pendingRemoval
-  }
-
-  onEnd(listener: (error: WalError | undefined) => void): () => void {
-    return this.#endListeners.add(listener)
   }
 
   // ---- Writing
@@ -419,18 +413,14 @@ export class FileLog<In, Out> extends WriterLog<In> implements LogBackend<Out, I
     return sealed
   }
 
-  truncateBefore(index: number, findHold?: FindHold): Promise<void> {
+  override truncateBefore(index: number, findHold?: FindHold): Promise<void> {
     void this.retention.holds.hurry(this.lastIndex)
-    return this.writer.headTruncator.truncateBefore(index, findHold)
+    return super.truncateBefore(index, findHold)
   }
 
-  truncateAfter(index: number): Promise<void> {
-    return this.writer.tailTruncator.truncateAfter(index)
-  }
-
-  reset(nextIndex: number): Promise<void> {
+  override reset(nextIndex: number): Promise<void> {
     void this.retention.holds.hurry(this.lastIndex)
-    return this.writer.tailTruncator.reset(nextIndex)
+    return super.reset(nextIndex)
   }
 
   /** A log can be paused because its compression fails, whose next retry may be a minute away. */
@@ -575,6 +565,6 @@ export class FileLog<In, Out> extends WriterLog<In> implements LogBackend<Out, I
     this.retention.stop()
     this.#compression?.stop()
     this.#rewriter.stop(this.failure)
-    this.#endListeners.notify()
+    this.endListeners.notify()
   }
 }

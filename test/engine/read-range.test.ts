@@ -6,7 +6,7 @@ import { ReadRange } from '../../src/engine/reading/read-range.js'
 /** A read of a log with the entries 1 to 10. */
 function read(options: Partial<CursorOptions<unknown>>) {
   const bounds = { firstIndex: 1, lastIndex: 10, committedIndex: 10, endAtTruncation: 0 }
-  const log = { ...bounds, name: 'log', failure: undefined, isClosed: false }
+  const log = { ...bounds, name: 'log', failure: undefined, refusesReads: false }
   return { log, range: new ReadRange(log, { live: false, ...options }) }
 }
 

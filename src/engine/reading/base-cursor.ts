@@ -119,7 +119,7 @@ export abstract class BaseCursor<T, Log extends CursorLog<T> = CursorLog<T>> imp
 
   /** Whether the log is closed and a live cursor can expect no more commits. */
   protected get isLogFinished(): boolean {
-    return this.log.isClosed
+    return this.log.refusesReads
   }
 
   // ---- LogCursor
@@ -265,7 +265,7 @@ export abstract class BaseCursor<T, Log extends CursorLog<T> = CursorLog<T>> imp
     const { log, range, generation } = this
     const { live, reverse } = this.options
     if (this.#entryFailure !== undefined) throw this.#entryFailure.error
-    if (!live && log.isClosed) range.assertReplayIsComplete(this.pendingIndex)
+    if (!live && log.refusesReads) range.assertReplayIsComplete(this.pendingIndex)
 
     // The range must be settled before anything is read.
     if (this.#life.startConfirming()) return log.lease!.confirm() ?? 'again'

@@ -120,7 +120,7 @@ export class KeyCursor<T> extends BaseCursor<T, KeySource<T>['log']> implements 
 
   protected override get isLogFinished(): boolean {
     // A closing log can still be read, so a replay must not skip its search for the start, or its checks.
-    if (!this.options.live) return this.log.isClosed
+    if (!this.options.live) return this.log.refusesReads
 
     // The feed of a closing log still passes on the final commits.
     if (this.#isSubscribed) return false
@@ -415,7 +415,7 @@ export class KeyCursor<T> extends BaseCursor<T, KeySource<T>['log']> implements 
     if (this.#isSubscribed && this.range.to === Infinity) {
       this.#checkedIndex = Math.max(this.#checkedIndex, this.#source.feed.lastIndex)
     }
-    if (log.committedIndex <= this.#checkedIndex || log.isClosed) return undefined
+    if (log.committedIndex <= this.#checkedIndex || log.refusesReads) return undefined
 
     return log.keyIndex.query(() => {
       if (generation !== this.generation) return

@@ -1,8 +1,8 @@
 import type { TruncationListener } from '../../common/backend/log.js'
 import type { LogStatus } from '../../common/status.js'
+import { Roster } from '../../util/roster.js'
 import { assertCanTruncate } from '../errors.js'
 import type { EventPublisher } from '../event-publisher.js'
-import { TruncationListeners } from '../truncation-listeners.js'
 import type { AppendConditions } from './append-conditions.js'
 import type { Backlog } from './backlog.js'
 import type { CommitBuilder } from './commit-builder.js'
@@ -35,7 +35,7 @@ interface TailWriter {
 export class TailTruncator {
   readonly #writer: TailWriter
   readonly #publisher: EventPublisher
-  readonly #listeners = new TruncationListeners()
+  readonly #listeners = new Roster<TruncationListener>()
 
   constructor(writer: TailWriter, publisher: EventPublisher) {
     this.#writer = writer
@@ -99,7 +99,7 @@ export class TailTruncator {
       this.#writer.watermarks.tailTruncated(index)
       this.#writer.builder.restart(term)
       this.#writer.conditions.tailTruncated()
-      this.#listeners.notify(side === 'reset' ? 0 : index, range)
+      for (const listener of this.#listeners.list()) listener(side === 'reset' ? 0 : index, range)
       this.#writer.notify()
     }
     await this.#writer.truncateStorageTail(truncation, takeEffect)

@@ -23,7 +23,6 @@ import type { SegmentInfo, WalStats } from '../../common/types/reports.js'
 import { describeHidden } from '../../engine/errors.js'
 import { EventPublisher } from '../../engine/event-publisher.js'
 import type { BaseCursor } from '../../engine/reading/base-cursor.js'
-import { TruncationListeners } from '../../engine/truncation-listeners.js'
 import { CommitStatistics } from '../../engine/writing/statistics.js'
 import { waitForDescriptor } from '../../file-system/descriptor-wait.js'
 import { errnoOf, isMissing, isOutOfDescriptors } from '../../file-system/errno.js'
@@ -52,8 +51,8 @@ import { abortable } from '../../util/abort.js'
 import { type Clock, pauseOrAbort } from '../../util/clock.js'
 import { Roster } from '../../util/roster.js'
 import { deferred } from '../../util/waiters.js'
+import { FileKeyIndex } from '../keys/key-index.js'
 import { DecodedReads } from '../reading/decoded-reads.js'
-import { FileKeyIndex } from '../reading/key-index.js'
 import { type ReadableState, ReadSide } from '../reading/read-side.js'
 import { ChangeWatcher } from './change-watcher.js'
 import { DeadWriterScan } from './dead-writer-scan.js'
@@ -126,7 +125,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   readonly corruption = new CorruptionRecord()
   readonly openCursors = new Roster<BaseCursor<Out>>()
   readonly #reads: DecodedReads<Out>
-  readonly #truncationListeners = new TruncationListeners()
+  readonly #truncationListeners = new Roster<TruncationListener>()
   readonly #endListeners = new EndListeners(() => this.failure)
   readonly #watches = new Map<string, () => void>()
   readonly #deadWriterScan: DeadWriterScan
@@ -222,7 +221,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   /** Continues the scan of the newest segment by one slice, unless the log has never had a producer. */
   get producerCount(): number | undefined {
     if (!this.#state.manifest.mayHaveProducers && this.segments.at(-1)!.header.producers === undefined) return 0
-    return this.isClosed ? undefined : this.keyIndex.tryQuery(() => this.keyIndex.producersAt(this.lastIndex).size)
+    return isClosing(this) ? undefined : this.keyIndex.tryQuery(() => this.keyIndex.producersAt(this.lastIndex).size)
   }
 
   /**
@@ -249,7 +248,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     return { segmentId: id, offset: end.offset, index: end.lastIndex }
   }
 
-  get isClosed(): boolean {
+  get refusesReads(): boolean {
     return isClosing(this)
   }
 
@@ -312,7 +311,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   }
 
   cursor(options: CursorOptions<Out> = { live: false }): LogCursor<Out> {
-    if (this.isClosed) throw logClosed(this.directory)
+    if (isClosing(this)) throw logClosed(this.directory)
     return this.#reads.cursor(options)
   }
 
@@ -326,12 +325,12 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
    */
   async shouldRetryRead(error: unknown, segment: Segment, attempt: number): Promise<boolean> {
     const isCorrupt = error instanceof ScanFailure || (error instanceof WalError && error.code === 'WAL_CORRUPT')
-    if (!(isCorrupt || isMissing(error)) || attempt >= READ_ATTEMPTS || this.isClosed) return false
+    if (!(isCorrupt || isMissing(error)) || attempt >= READ_ATTEMPTS || isClosing(this)) return false
     this.#side.evict([segment])
     if (attempt === READ_ATTEMPTS - 1) this.#side.files.useDirectIo(segment)
     await pauseOrAbort(this.#config.clock, attempt * READ_DELAY_MS)
     await this.#watcher.check()
-    return !this.isClosed
+    return !isClosing(this)
   }
 
   /** A tail needs a descriptor for each segment that is not in memory, and its failure would stop a view or a consumer. */
@@ -389,7 +388,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     const lacksCommits = () =>
       this.lastIndex < written.lastIndex ||
       (this.durableEnd.segmentId === segmentId && this.durableEnd.offset < written.offset)
-    const isLagging = () => lacksCommits() && !this.isClosed && this.stats().unconfirmedEntries === 0
+    const isLagging = () => lacksCommits() && !isClosing(this) && this.stats().unconfirmedEntries === 0
     for (let attempt = 0; isLagging() && attempt < (isEarly ? UNKNOWN_WRITER_ATTEMPTS : SETTLE_ATTEMPTS); attempt++) {
       await pauseOrAbort(this.#config.clock, SETTLE_PAUSE_MS)
       isEarly = await this.settle()
@@ -525,7 +524,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   /** Extends the state over the unpublished commits of a dead writer. */
   async #scanDeadWriter(force: boolean): Promise<boolean> {
     const state = this.#state
-    const end = this.isClosed ? undefined : await this.#deadWriterScan.scan(state, force)
+    const end = isClosing(this) ? undefined : await this.#deadWriterScan.scan(state, force)
     // The writer may have truncated the head before its last commits. The next poll then reloads the state first.
     if (end === undefined) return false
     if (!this.#isManifestOfState(await this.#readFile(this.#manifestPath, MANIFEST_MAGIC))) return false
@@ -544,7 +543,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
     const active = state.segments.at(-1)!
     const bytes = offset - active.end.offset
     // A producer record moves only the offset.
-    if (index < state.lastIndex || (index === state.lastIndex && bytes <= 0) || this.isClosed) return false
+    if (index < state.lastIndex || (index === state.lastIndex && bytes <= 0) || isClosing(this)) return false
     active.end = { ...active.end, offset: Math.max(offset, active.end.offset), lastIndex: index }
     this.#state = { ...state, lastIndex: index }
     if (index > state.lastIndex)
@@ -561,9 +560,9 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
         const manifest = await readManifest(fs, this.directory)
         const state = await loadReaderState(fs, this.directory, this.format, manifest, this.#state)
         await includeRecoveredCommits(fs, this.directory, this.#state, state)
-        return !this.isClosed && this.#apply(state)
+        return !isClosing(this) && this.#apply(state)
       } catch (error) {
-        if (attempt === LOAD_ATTEMPTS || this.isClosed) throw error
+        if (attempt === LOAD_ATTEMPTS || isClosing(this)) throw error
       }
     }
   }
@@ -602,11 +601,8 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   #truncated(index: number, lastIndex: number): void {
     this.#side.tailCache.clear()
     const isReset = this.#state.segments[0]!.header.begins && this.firstIndex === index + 1
-    this.#truncationListeners.notify(isReset ? 0 : index, {
-      lastIndex: index,
-      previousLastIndex: lastIndex,
-      hasRemovedEntries: true,
-    })
+    const range = { lastIndex: index, previousLastIndex: lastIndex, hasRemovedEntries: true }
+    for (const listener of this.#truncationListeners.list()) listener(isReset ? 0 : index, range)
     const side = isReset ? 'reset' : 'after'
     this.#publisher.publishEvent('truncate', { firstIndex: this.firstIndex, lastIndex: index, side })
   }
@@ -671,7 +667,7 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
 
   #watch(path: string): void {
     const { fs } = this.#config
-    if (fs.watch === undefined || this.#watches.has(path) || this.isClosed) return
+    if (fs.watch === undefined || this.#watches.has(path) || isClosing(this)) return
     try {
       const stop = fs.watch(path, replaced => {
         if (this.isOnDemand && !this.#side.hasWaiters && path.endsWith(WATERMARK_NAME)) {

@@ -13,10 +13,10 @@ import type { KeyFeed } from '../../engine/reading/key-feed.js'
 import { unsharePayloads } from '../../engine/reading/own-data.js'
 import { findGap, findSegment } from '../../segments/model/segment.js'
 import { ScanFailure } from '../../segments/reading/scan.js'
+import type { FileKeyIndex } from '../keys/key-index.js'
 import { BlockSource, type ReadRequest } from './block-source.js'
 import type { ErasureCheck } from './erasure-check.js'
 import { unreadable } from './errors.js'
-import type { FileKeyIndex } from './key-index.js'
 import { PrefixLookup, type PrefixMatches } from './prefix-lookup.js'
 import { planRead, type ReadPlan } from './read-plan.js'
 import type { ReadSide } from './read-side.js'
@@ -212,7 +212,7 @@ export class FileCursor<T> extends BaseCursor<T> {
   protected load(): Step<T> {
     if (this.#loadFromTailCache(this.range.from)) return 'again'
     // After close only the tail cache is readable, which lets a caught-up cursor finish.
-    if (this.log.isClosed) return 'end'
+    if (this.log.refusesReads) return 'end'
     const sharedRead = this.#tailFiller?.pendingRead(this.range.from)
     if (sharedRead !== undefined) return this.#loadAfter(sharedRead)
     const gap = this.options.skipGaps ? findGap(this.#side.state.segments, this.range.from) : undefined

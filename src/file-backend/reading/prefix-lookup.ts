@@ -4,8 +4,8 @@ import type { Entry } from '../../common/types/entries.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { orUndefined } from '../../util/promises.js'
 import { nextTurn } from '../../util/timers.js'
+import type { FileKeyIndex } from '../keys/key-index.js'
 import type { ReadRequest } from './block-source.js'
-import type { FileKeyIndex } from './key-index.js'
 import type { ReadSide } from './read-side.js'
 
 /** Matches per segment. Bounds the time for which collecting and sorting them blocks the event loop. */

@@ -20,7 +20,7 @@ import { ScanFailure } from '../../segments/reading/scan.js'
 import { readWindow, readWindowSync, type WindowRequest } from '../../segments/reading/window.js'
 import type { Clock } from '../../util/clock.js'
 import { Roster } from '../../util/roster.js'
-import type { PendingCommit } from '../writing/pending-commit.js'
+import type { FileCommit } from '../writing/file-commit.js'
 import { CorruptSegments } from './corrupt-segments.js'
 import { EntryCache } from './entry-cache.js'
 import { corruptionAt, entryInGap, missingSegment, segmentDeleted, unreadable } from './errors.js'
@@ -176,11 +176,11 @@ export class ReadSide {
 
   /** The last live cursor to leave frees what they have shared. */
   onLiveCursorRemoved(): void {
-    if (this.liveCursors.size === 0 && this.state.isClosed) this.tailCache.clear()
+    if (this.liveCursors.size === 0 && this.state.refusesReads) this.tailCache.clear()
   }
 
   /** Indexes and caches a commit that the writer has just appended to the active segment at offset `start`. */
-  committed(commit: PendingCommit, start: number): void {
+  committed(commit: FileCommit, start: number): void {
     const { segments, format } = this.state
     const active = segments.at(-1)!
     const isFirst = commit.firstIndex === active.firstIndex
@@ -194,7 +194,7 @@ export class ReadSide {
    * Adds a commit to the tail cache. Commits that every live cursor has read are evicted at once, so that a minor GC
    * can free them. Commits that a waiting cursor is about to read stay even if the cache is over its limit.
    */
-  #cacheCommit(commit: PendingCommit, start: number, length: number): void {
+  #cacheCommit(commit: FileCommit, start: number, length: number): void {
     if (this.liveCursors.size === 0 || commit.count === 0) return
 
     let unread = Infinity

@@ -2,7 +2,7 @@ import { allocateMemory, type EntryPositions, type ScanState, type Window, windo
 import { sizes } from '../../common/tuning.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { bisect } from '../../util/arrays.js'
-import type { PendingCommit } from '../writing/pending-commit.js'
+import type { FileCommit } from '../writing/file-commit.js'
 
 /** Verified entries in memory, from a segment file or the tail cache. */
 export interface EntryBlock {
@@ -45,7 +45,7 @@ export class TailCache {
   }
 
   /** Copies a commit out of the writer's reusable buffer, for `add()`. `start` is its file offset. */
-  copyCommit({ memory, offsets, firstIndex }: PendingCommit, start: number, length: number): EntryBlock {
+  copyCommit({ memory, offsets, firstIndex }: FileCommit, start: number, length: number): EntryBlock {
     const copy = allocateMemory(length)
     copy.bytes.set(memory.bytes.subarray(0, length))
 

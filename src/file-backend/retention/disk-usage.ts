@@ -7,7 +7,7 @@ import { isIndexed } from '../../segments/catalog/index-file.js'
 import { indexName, keyFilterName, keyTableName } from '../../segments/model/name.js'
 import type { Segment } from '../../segments/model/segment.js'
 import type { SegmentStore } from '../../segments/writing/segment-store.js'
-import type { FileKeyIndex } from '../reading/key-index.js'
+import type { FileKeyIndex } from '../keys/key-index.js'
 
 /** The most that is preallocated at a time, so that zeros take a negligible share of `retention.maxBytes`. */
 export function preallocationLimit(maxBytes: number): number {

@@ -20,8 +20,8 @@ import { abortable, onAbort } from '../../util/abort.js'
 import { type Clock, pauseOrAbort } from '../../util/clock.js'
 import { bestEffort } from '../../util/promises.js'
 import type { Backups } from '../backups.js'
+import type { FileKeyIndex, SwapKeyTable } from '../keys/key-index.js'
 import { unreadable } from '../reading/errors.js'
-import type { FileKeyIndex, SwapKeyTable } from '../reading/key-index.js'
 import type { FileWriter } from '../writing/file-writer.js'
 
 export interface RewriteRequest {

@@ -15,7 +15,7 @@ import { BLOCK_BYTES } from '../../file-system/block.js'
 import type { SegmentStore } from '../../segments/writing/segment-store.js'
 import type { Clock } from '../../util/clock.js'
 import { acquireArena } from './arena.js'
-import { PendingCommit } from './pending-commit.js'
+import { FileCommit } from './file-commit.js'
 
 /** A commit has room for this many times the entries of the previous one, so a burst soon reaches full arenas. */
 const COMMIT_GROWTH = 4
@@ -34,7 +34,7 @@ interface SegmentLimits {
  * Serializes entries into commits for segment files. Each entry is assigned to a segment when it is accepted, so
  * segment boundaries depend only on the limits and not on the timing of group commits.
  */
-export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
+export class FileCommitBuilder extends CommitBuilder<FileCommit> {
   readonly #store: SegmentStore
   readonly #format: Format
   readonly #limits: SegmentLimits
@@ -47,7 +47,7 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
   /** The last index before the previous commit. Its entry count is the initial capacity of the next commit. */
   #openedAfter: number
 
-  constructor(config: CommitBuilderConfig<PendingCommit>, store: SegmentStore, limits: SegmentLimits) {
+  constructor(config: CommitBuilderConfig<FileCommit>, store: SegmentStore, limits: SegmentLimits) {
     const { active } = store
     super(config, active.end.lastTerm)
     this.#store = store
@@ -100,7 +100,7 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
     this.#openedAfter = this.watermarks.lastIndex
   }
 
-  protected override assigned(commit: PendingCommit, { lastIndex, keys, producer }: Assignment): void {
+  protected override assigned(commit: FileCommit, { lastIndex, keys, producer }: Assignment): void {
     if (this.#store.hasKeys && this.#limits.retentionMaxBytes < Infinity) commit.keyTableBytes += maxTableGrowth(keys)
     if (producer === undefined) return
 
@@ -112,7 +112,7 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
   }
 
   /** Queues a producer record after the accepted entries. */
-  addProducerChange(change: ProducerChange): PendingCommit {
+  addProducerChange(change: ProducerChange): FileCommit {
     const firstIndex = this.watermarks.lastIndex + 1
     // Only the size is used, and the framing changes that by a few digits at most.
     const framing = { binding: 0, offset: 0, provenEnd: 0, previousCrc: 0 }
@@ -121,7 +121,7 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
     if (rotateBefore) this.startSegment()
     this.#segment.bytes += bytes
     const origin = { firstIndex, rotateBefore, acceptedAt: this.#clock.monotonic() }
-    const commit = new PendingCommit(NO_MEMORY, { prefix: bytes, limit: 0, capacity: 0 }, origin)
+    const commit = new FileCommit(NO_MEMORY, { prefix: bytes, limit: 0, capacity: 0 }, origin)
     commit.change = change
     commit.producerChanges.push({ index: firstIndex - 1, change })
     this.startCommit(commit)
@@ -223,7 +223,7 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
   }
 
   /** Returns a commit with room for the entries. Starts a new one if the open commit or its segment is full. */
-  #reserve(bytes: number, entries: number): PendingCommit {
+  #reserve(bytes: number, entries: number): FileCommit {
     const { commitPrefixBytes: prefix, commitSuffixBytes: suffix } = this.#format
     const { segmentMaxBytes, segmentMaxEntries } = this.#limits
     const segment = this.#segment
@@ -236,7 +236,7 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
     return this.#createCommit(prefix + bytes + suffix, this.#rotateNext)
   }
 
-  #createCommit(bytes: number, rotateBefore: boolean): PendingCommit {
+  #createCommit(bytes: number, rotateBefore: boolean): FileCommit {
     const { lastIndex } = this.watermarks
     const prefix = this.#format.commitPrefixBytes
     if (rotateBefore) this.startSegment()
@@ -246,10 +246,10 @@ export class FileCommitBuilder extends CommitBuilder<PendingCommit> {
     const origin = { firstIndex: lastIndex + 1, rotateBefore, acceptedAt: this.#clock.monotonic() }
     const limit = Math.min(memory.bytes.length, this.#limits.commitMaxBytes)
     this.#openedAfter = lastIndex
-    return this.startCommit(new PendingCommit(memory, { prefix, limit, capacity }, origin))
+    return this.startCommit(new FileCommit(memory, { prefix, limit, capacity }, origin))
   }
 
-  #misplaced({ firstIndex, count, end, memory }: PendingCommit, index: number): never {
+  #misplaced({ firstIndex, count, end, memory }: FileCommit, index: number): never {
     const problem = `entry ${index} was serialized up to byte ${end} of ${memory.bytes.length}, as number ${count + 1} of a commit that begins at ${firstIndex}`
     throw writerViolation(this.#store.directory, problem, { index, offset: end })
   }

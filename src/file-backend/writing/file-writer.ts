@@ -21,12 +21,12 @@ import { PublishDeclined } from '../../segments/writing/publish.js'
 import { isRetryableNoSpace } from '../../segments/writing/reserve.js'
 import type { FilledSegment, SegmentStore } from '../../segments/writing/segment-store.js'
 import type { SegmentWriter } from '../../segments/writing/segment-writer.js'
+import type { FileKeyIndex } from '../keys/key-index.js'
 import { unreadable } from '../reading/errors.js'
-import type { FileKeyIndex } from '../reading/key-index.js'
 import type { DiskUsage } from '../retention/disk-usage.js'
 import type { RetentionManager, Shortage } from '../retention/retention-manager.js'
+import type { FileCommit } from './file-commit.js'
 import { FileCommitBuilder } from './file-commit-builder.js'
-import type { PendingCommit } from './pending-commit.js'
 import { selectSegments } from './queued-segments.js'
 import { Syncer } from './syncer.js'
 
@@ -38,7 +38,7 @@ export interface FileWriterConfig<In> extends LogWriterConfig<In> {
   /** Undefined without the `retention` option. */
   retention: () => Pick<RetentionManager, 'makeRoom' | 'blockingHolds' | 'isHoldAdvancing' | 'check'> | undefined
   /** Called before the commit's appends resolve. `offset` is its position in the active segment. */
-  onCommitted: (commit: PendingCommit, offset: number) => void
+  onCommitted: (commit: FileCommit, offset: number) => void
   onSealed: (segment: Segment) => void
   /** Called after a write has started a new segment without a rotation, which may also seal one. */
   onSuccessor: () => void
@@ -49,7 +49,7 @@ export interface FileWriterConfig<In> extends LogWriterConfig<In> {
 }
 
 interface UnrecordedSegments {
-  filled: readonly FilledSegment<PendingCommit>[]
+  filled: readonly FilledSegment<FileCommit>[]
   /** Why the manifest could not be written. */
   error?: unknown
 }
@@ -66,7 +66,7 @@ class MaxBytesReached extends MaxBytesError {
 }
 
 /** Writes a log to segment files. */
-export class FileWriter<In> extends LogWriter<In, PendingCommit> {
+export class FileWriter<In> extends LogWriter<In, FileCommit> {
   readonly store: SegmentStore
   readonly builder: FileCommitBuilder
   readonly #config: FileWriterConfig<In>
@@ -151,7 +151,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
    * in the queue. With O_DSYNC it can be a failed writeback, so the retry truncates the segment to the last commit and
    * writes all of the commit again. Any other write error, and every fsync error, fails the log.
    */
-  protected async writeCommits(head: PendingCommit): Promise<void> {
+  protected async writeCommits(head: FileCommit): Promise<void> {
     if (head === this.builder.openCommit) this.builder.closeCommit()
     if (head.rotateBefore && (await this.#writeSegments())) return
     const commits = selectWriteGroup(head, this.queue.items, this.builder.openCommit)
@@ -234,7 +234,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   }
 
   /** Resolves with the segment's end after each commit, or undefined if the log paused or failed. */
-  async #writeAndSync(commits: readonly PendingCommit[]): Promise<SegmentEnd[] | undefined> {
+  async #writeAndSync(commits: readonly FileCommit[]): Promise<SegmentEnd[] | undefined> {
     const { store } = this
     let ends: SegmentEnd[]
     try {
@@ -263,7 +263,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     return this.#config.options.sync.kind === 'always'
   }
 
-  async #write(commits: readonly PendingCommit[]): Promise<SegmentEnd[]> {
+  async #write(commits: readonly FileCommit[]): Promise<SegmentEnd[]> {
     const { store } = this
     if (this.#hasPartialWrite) await this.#discardPartialWrite()
     if (store.reserve.needsRefill) await store.reserve.refill()
@@ -289,7 +289,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     this.#hasPartialWrite = false
   }
 
-  #complete(commits: readonly PendingCommit[], ends: readonly SegmentEnd[]): void {
+  #complete(commits: readonly FileCommit[], ends: readonly SegmentEnd[]): void {
     this.#isRetentionExhausted = false
     for (let i = 0; i < commits.length; i++) {
       this.store.advance(ends[i]!)
@@ -298,7 +298,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
     this.#warnIfRotationMissed()
   }
 
-  protected publishCommit(commit: PendingCommit): void {
+  protected publishCommit(commit: FileCommit): void {
     const { sync } = this.#config.options
     this.store.ownership.scheduleCheck()
     if (sync.kind === 'always') this.#syncer.advance(commit.lastIndex)
@@ -353,7 +353,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
    * each append therefore gets WAL_NO_SPACE instead of an append that stays pending. Recovery may copy that write.
    * If that caller's entry or batch is too large for the margin, it may exceed the limit, unless the log is already full.
    */
-  #mayFillLog(head: PendingCommit, bytes: number): boolean {
+  #mayFillLog(head: FileCommit, bytes: number): boolean {
     const { usage } = this.#config
     if (!this.#isRetentionExhausted) return false
     if (usage.missingBytes(bytes + Math.min(bytes, usage.marginBytes)) === 0) return true
@@ -459,7 +459,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   }
 
   /** Runs a postponed rotation once nothing but waits remains in the queue, because no further entry may ever arrive. */
-  async #rotateAfterPause(remaining: readonly (PendingCommit | Task)[]): Promise<void> {
+  async #rotateAfterPause(remaining: readonly (FileCommit | Task)[]): Promise<void> {
     if (this.failure !== undefined || this.#hasPartialWrite || !remaining.every(isWait)) return
     this.#isRotationPostponed = false
     if (!this.builder.isRotationRequested) return
@@ -530,21 +530,21 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   }
 
   /** Whether the commits would be unreadable in the active segment. A commit's size bounds that of its entries. */
-  #exceedsHardLimits(commits: readonly PendingCommit[]): boolean {
+  #exceedsHardLimits(commits: readonly FileCommit[]): boolean {
     const { store } = this
     if (this.#exceedsMaxOffset(commits)) return true
     return store.limitsGrew && commits.some(({ bytes }) => bytes > store.active.header.maxEntryBytes)
   }
 
   /** This happens only if rotation is postponed for a long time, because no segment could be created. */
-  #exceedsMaxOffset(commits: readonly PendingCommit[]): boolean {
+  #exceedsMaxOffset(commits: readonly FileCommit[]): boolean {
     const { active, format } = this.store
     const end = commits.reduce((offset, { bytes }) => offset + bytes, active.end.offset)
     return !active.isEmpty && end > sizes.maxOffsets * format.alignment
   }
 
   /** Starts a new segment if the active one belongs to a backup, has lower entry limits, or cannot grow further. */
-  async #prepareSegment(commits: readonly PendingCommit[]): Promise<void> {
+  async #prepareSegment(commits: readonly FileCommit[]): Promise<void> {
     const { store } = this
     const needsSuccessor = store.needsNewSegment || (store.limitsGrew && store.active.isEmpty)
     if (needsSuccessor) {
@@ -555,7 +555,7 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
   }
 
   /** These commits cannot go to the old segment, so they wait for a descriptor, as they would for space, until close(). */
-  async #awaitSegment(commits: readonly PendingCommit[]): Promise<void> {
+  async #awaitSegment(commits: readonly FileCommit[]): Promise<void> {
     for (;;) {
       try {
         return await this.#prepareSegment(commits)
@@ -746,10 +746,10 @@ export class FileWriter<In> extends LogWriter<In, PendingCommit> {
  * between the selected commits run after the write.
  */
 export function selectWriteGroup(
-  head: PendingCommit,
-  queue: readonly (PendingCommit | Task)[],
-  openCommit: PendingCommit | undefined,
-): PendingCommit[] {
+  head: FileCommit,
+  queue: readonly (FileCommit | Task)[],
+  openCommit: FileCommit | undefined,
+): FileCommit[] {
   const commits = [head]
   let bytes = head.bytes
   for (let i = 1; i < queue.length; i++) {
@@ -763,7 +763,7 @@ export function selectWriteGroup(
   return commits.slice(0, Math.ceil(commits.length / 2))
 }
 
-function isOneBatch({ offsets, count }: PendingCommit): boolean {
+function isOneBatch({ offsets, count }: FileCommit): boolean {
   for (let i = 0; i < count - 1; i++) if ((offsets.slots[i]! & ENDS_BATCH) !== 0) return false
   return true
 }

@@ -2,14 +2,14 @@ import { sizes } from '../../common/tuning.js'
 import { isTask, isWait, type Task } from '../../engine/writing/work-queue.js'
 import { BLOCK_BYTES } from '../../file-system/block.js'
 import type { SegmentStore } from '../../segments/writing/segment-store.js'
-import type { PendingCommit } from './pending-commit.js'
+import type { FileCommit } from './file-commit.js'
 
 /** The first of them is acknowledged only with the last. */
 const MAX_SEGMENTS_PER_WRITE = 16
 
 export interface SegmentSelection {
   store: SegmentStore
-  openCommit: PendingCommit | undefined
+  openCommit: FileCommit | undefined
   hasRoom: (bytes: number) => boolean
 }
 
@@ -18,12 +18,12 @@ export interface SegmentSelection {
  * The first commit must start a segment.
  */
 export function selectSegments(
-  queue: readonly (PendingCommit | Task)[],
+  queue: readonly (FileCommit | Task)[],
   { store, openCommit, hasRoom }: SegmentSelection,
-): PendingCommit[][] {
+): FileCommit[][] {
   // Beside its header, a segment has up to one block of padding, an index file, and a key table.
   const overhead = store.active.contentStart + (store.hasKeys ? 3 : 2) * BLOCK_BYTES
-  const groups: PendingCommit[][] = []
+  const groups: FileCommit[][] = []
   let bytes = 0
   for (const item of queue) {
     if (isWait(item)) continue

@@ -2,8 +2,8 @@ import { expect, onTestFinished, test } from 'vitest'
 import { sizes } from '../../../src/common/tuning.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { SimulatedOperation } from '../../../src/extensions/testing/simulation/operation.js'
+import type { FileCommit } from '../../../src/file-backend/writing/file-commit.js'
 import { selectWriteGroup } from '../../../src/file-backend/writing/file-writer.js'
-import type { PendingCommit } from '../../../src/file-backend/writing/pending-commit.js'
 import { collectEntries } from '../../helpers/log-fixture.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { type BytesWal, type LogOptions, openBytes } from '../../helpers/open-log.js'
@@ -28,7 +28,7 @@ function watch(fs: SimulatedFileSystem): SimulatedOperation[] {
 }
 
 test('a write group takes half of the closed commits and stops at a rotation', () => {
-  const commit = (part: object = {}) => ({ end: 100, rotateBefore: false, ...part }) as PendingCommit
+  const commit = (part: object = {}) => ({ end: 100, rotateBefore: false, ...part }) as FileCommit
   const [first, second, third, fourth] = [commit(), commit(), commit(), commit()]
   const next = commit({ rotateBefore: true })
   expect(selectWriteGroup(first!, [first!, second!, third!, fourth!], undefined)).toEqual([first, second])

@@ -2,13 +2,13 @@ import { describe, expect, test } from 'vitest'
 import { BinaryFormat } from '../../../src/codec/binary/binary.js'
 import { allocateMemory } from '../../../src/codec/bytes/memory.js'
 import { FLAG_ENDS_BATCH } from '../../../src/codec/record/format.js'
-import { PendingCommit } from '../../../src/file-backend/writing/pending-commit.js'
+import { FileCommit } from '../../../src/file-backend/writing/file-commit.js'
 
 const format = new BinaryFormat('00'.repeat(16))
 
 /** A commit of entries 5 to 14. */
-function createCommit(): PendingCommit {
-  const commit = new PendingCommit(
+function createCommit(): FileCommit {
+  const commit = new FileCommit(
     allocateMemory(4096),
     { prefix: format.commitPrefixBytes, limit: 4096, capacity: 1 },
     {

@@ -4,7 +4,7 @@ import { QueuedCommit } from '../../engine/writing/queued-commit.js'
 import { releaseArena } from './arena.js'
 
 /** A commit of the file backend, serialized exactly as it will be written to its segment. */
-export class PendingCommit extends QueuedCommit {
+export class FileCommit extends QueuedCommit {
   /** Starts with the commit header, which is filled in just before the write. */
   readonly memory: Memory
   /** Offset after the last entry. */

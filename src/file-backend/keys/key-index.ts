@@ -25,12 +25,12 @@ import { compareChains, Segment } from '../../segments/model/segment.js'
 import { EntryScanner } from '../../segments/reading/entry-scanner.js'
 import { findProducerSegment, ProducerReader } from '../../segments/reading/producers.js'
 import { nextTurn } from '../../util/timers.js'
-import type { PendingCommit } from '../writing/pending-commit.js'
-import { forEachDeletedKey, type KeyPage, type SearchableKeyIndex } from './deletion-search.js'
+import { forEachDeletedKey, type KeyPage, type SearchableKeyIndex } from '../reading/deletion-search.js'
+import type { ReadSide } from '../reading/read-side.js'
+import type { FileCommit } from '../writing/file-commit.js'
 import { KeyFiles, type KeyFilesConfig } from './key-files.js'
 import { KeyFilters } from './key-filters.js'
 import { newSlot, type Slot } from './key-slot.js'
-import type { ReadSide } from './read-side.js'
 
 /** Segment bytes that `query` scans before it yields to the event loop. */
 const SLICE_BYTES = 1 << 20
@@ -303,7 +303,7 @@ export class FileKeyIndex implements SearchableKeyIndex {
 
   /** The segment's table, if it covers the entries up to `lastIndex` without a scan. */
   tableAtHand(segment: Segment, lastIndex: number): KeyTable | undefined {
-    if (this.#config.readSide.state.isClosed) return undefined
+    if (this.#config.readSide.state.refusesReads) return undefined
     const slot = this.#slotOf(segment)
     if (slot?.segment !== segment) return undefined
 
@@ -350,7 +350,7 @@ export class FileKeyIndex implements SearchableKeyIndex {
     const { state } = this.#config.readSide
     let failedAttempts = 0
     for (;;) {
-      if (state.isClosed) throw logClosed(state.name)
+      if (state.refusesReads) throw logClosed(state.name)
       try {
         return this.#runSlice(read)
       } catch (error) {
@@ -417,7 +417,8 @@ export class FileKeyIndex implements SearchableKeyIndex {
   #load(load: () => void): Promise<void> {
     const { state } = this.#config.readSide
     return this.query(load).catch(error => {
-      if (!state.isClosed) this.#config.logger.warn({ directory: state.directory, error }, 'cannot load the key index')
+      if (!state.refusesReads)
+        this.#config.logger.warn({ directory: state.directory, error }, 'cannot load the key index')
     })
   }
 
@@ -471,7 +472,7 @@ export class FileKeyIndex implements SearchableKeyIndex {
     return slot.building?.memtable.log ?? new PostingLog(this.#committedIndex + 1)
   }
 
-  committed(active: Segment, { count, firstIndex, producerChanges }: PendingCommit): void {
+  committed(active: Segment, { count, firstIndex, producerChanges }: FileCommit): void {
     const usesKeys = this.#segments !== undefined || this.#config.store?.hasKeys
     if (!usesKeys && !this.#config.store?.mayHaveProducers) return
 
