@@ -33,7 +33,7 @@ export function describeHealth(wal: WalBase<unknown>): DescribeHealth {
 
   return () => {
     if (isClosing(wal) || isWriteStuck()) return undefined
-    const infos = isWorking(wal) ? internalsOf(wal)!.consumers.ownInfos().sort(byName) : []
+    const infos = isWorking(wal) ? internalsOf(wal)!.consumers.ownInfos() : []
     const problems = logProblems(wal, infos).map(withSince)
     sinceByProblem = new Map(problems.map(problem => [keyOf(problem), problem.since]))
     const isIdle = wal.status === 'open' && awaitedIndex === undefined && problems.length === 0 && !infos.some(hasWork)
@@ -45,10 +45,6 @@ export function describeHealth(wal: WalBase<unknown>): DescribeHealth {
     const fullFrom = isAtLimit ? wal.firstIndex : undefined
     return { health: { status: wal.status, fullFrom, problems, consumers }, isIdle }
   }
-}
-
-function byName(a: ConsumerInfo, b: ConsumerInfo): number {
-  return a.name < b.name ? -1 : 1
 }
 
 function keyOf({ kind, name }: Problem): string {

@@ -1,5 +1,5 @@
 import { WalError } from '../../common/errors.js'
-import { viewHoldName, viewOfHold } from '../../common/hold-kind.js'
+import { HOLD_RULES, viewHoldName, viewOfHold } from '../../common/hold-kind.js'
 import { viewAdvice, viewAdviceForFiles } from '../../common/view-advice.js'
 import { notAConsumer } from '../../consumers/arguments.js'
 import type { HoldReport } from '../../engine/hold-advice.js'
@@ -48,6 +48,7 @@ export async function run(
   if (verb === 'list') {
     const consumers = await consumerReports(stored, log)
     for (const hold of await otherHolds(stored, consumers)) note(otherHoldText(hold))
+    for (const { name, holdKind } of consumers) if (holdKind) note(`${name}: ${HOLD_RULES[holdKind].step(name)}`)
     return options.json ? printJson(consumers, context) : print(consumersText(consumers), context)
   }
   if (verb === 'show') {

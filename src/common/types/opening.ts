@@ -137,8 +137,8 @@ export interface WalOptions {
          * anything.
          *
          * An array holds everything that `true` holds, and adds its names: a listed consumer holds every entry while it
-         * has no checkpoint, even if it was never opened. A reader that must not hold entries uses `tail()` or a
-         * follower.
+         * has no checkpoint, even if it was never opened. A follower's view and a `snapshotStore()` can be listed too. A
+         * reader that must not hold entries uses `tail()`.
          * @defaultValue `true`
          * @see `docs/guides/retention.md#holds`
          */

@@ -1,5 +1,6 @@
 import { Subscription, timer } from 'rxjs'
 import { internalsOf } from '../../common/internals.js'
+import { HAS_RETENTION, hasFact } from '../../common/log-facts.js'
 import type { WalBase } from '../../common/types/log.js'
 import { systemClock } from '../../util/clock.js'
 import { setBackgroundRxTimer } from '../../util/timers.js'
@@ -169,14 +170,21 @@ export class SaveSchedule<T, State> {
     // So an idle view saves once more, which removes erased data from its directory.
     if (this.#phase === 'due') return !this.#storage.isSavedOnlyAt(index)
     if (this.#hasMuchToReplay(index)) return true
-    const lacksSpace = this.#awaited !== undefined || this.#wal.status === 'paused' || this.#holdsOlderHalf()
+    const lacksSpace = this.#awaited !== undefined || this.#wal.status === 'paused' || this.#mayFillLog()
     return lacksSpace && !this.#storage.isSavedAt(index)
   }
 
-  /** A follower does not see that the log is full, so it saves before that can be its fault. */
-  #holdsOlderHalf(): boolean {
-    const { middleIndex = 0 } = internalsOf(this.#wal)!.log.follower ?? {}
-    return this.#view.hasMark && (this.#storage.saved?.index ?? Infinity) + 1 < middleIndex
+  /**
+   * A follower does not see that the log is full, so it saves once it holds the older half of a bounded log. A state that is
+   * slow to encode waits until it holds the oldest quarter.
+   */
+  #mayFillLog(): boolean {
+    const { log } = internalsOf(this.#wal)!
+    const { saved } = this.#storage
+    if (!this.#view.hasMark || saved === undefined || !hasFact(log, HAS_RETENTION)) return false
+    const middleIndex = log.follower!.middleIndex!
+    const isResting = systemClock.monotonic() < this.#restsUntil
+    return saved.index + 1 < (isResting ? (log.firstIndex + middleIndex) / 2 : middleIndex)
   }
 
   #hasMuchToReplay(index: number): boolean {

@@ -144,7 +144,7 @@ export class RetentionManager {
 
   /** Starts a pass if deletion is waiting for the holds. Otherwise the timer is soon enough. */
   holdAdvanced(): void {
-    if (this.#options?.deleteConsumed || this.#shortage !== undefined) this.check()
+    if (this.#options?.deleteConsumed || this.#shortage !== undefined || this.problems().length > 0) this.check()
   }
 
   problems(): Problem[] {

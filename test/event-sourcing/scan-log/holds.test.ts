@@ -491,6 +491,37 @@ describe('a saved state without a checkpoint', () => {
   })
 
   test.each([
+    { save: 'first', stalled: 'rename' },
+    { save: 'later', stalled: 'syncDirectory' },
+  ])("a store survives a power loss during the $stalled of its $save save", async ({ save: nth, stalled }) => {
+    const { fileSystem, common, wal, save } = await setUpStates({ retention: { maxSegments: 1 } })
+    if (nth === 'later') await save['snapshot-store']()
+    await wal.append('second')
+    await (nth === 'later' && wal.rotate())
+    const [reached, resumed] = [deferred<void>(), deferred<void>()]
+    fileSystem.slow = ({ kind, path }) => {
+      if (kind !== stalled || !path.includes('engine')) return undefined
+      fileSystem.slow = undefined
+      reached.resolve()
+      return resumed.promise
+    }
+    const saving = save['snapshot-store']()
+    await reached.promise
+    for (const line of lines(3)) await wal.append(line).then(() => wal.rotate())
+    await turns(100)
+    // The first snapshot must become usable, and a later one must not be relied on too early.
+    const images = nth === 'later' ? [0, 1, 2, 3].map(seed => fileSystem.crashImage({ seed })) : [fileSystem]
+    resumed.resolve()
+    await saving
+    await wal.close()
+
+    for (const image of images) {
+      await using restarted = await openWal('/log', { ...common, fileSystem: image })
+      expect(await snapshotStore('/log/snapshots/engine', { fileSystem: image }).load(restarted)).toBeDefined()
+    }
+  })
+
+  test.each([
     { listed: [], expected: [2] },
     { listed: ['daily'], expected: [1, 2] },
   ])("a follower's hold ends within an hour, unless it is listed: $listed", async ({ listed, expected }) => {
