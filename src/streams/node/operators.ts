@@ -36,7 +36,7 @@ export function composeWith(streams: Composing): Operator {
     const stages = streams.compose(this, duplex)
     const { _destroy: destroyStages, readable: hasOutput } = stages
     const last = Object(duplex).readable instanceof ReadableStream ? Object(duplex).readable : duplex
-    stages._destroy = (error, callback) => {
+    const destroyAtOnce: Duplex['_destroy'] = (error, callback) => {
       failPendingWrite(stages)
       destroyStages.call(stages, error, () => undefined)
       last.destroy?.(error)
@@ -44,14 +44,16 @@ export function composeWith(streams: Composing): Operator {
       const isCutOff = !hasOutput && last.writableFinished === false && stages.listenerCount('error') > 0
       callback(error ?? (isCutOff ? abortError(undefined) : null))
     }
+    stages._destroy = destroyAtOnce
 
     // The original stops watching the last stage once that has all of its input, and its _final() ignores an error.
     streams.finished(last, error => error && stages.destroy(error))
-    stages._final = callback => {
+    const waitForLast: Duplex['_final'] = callback => {
       const input = this as Duplex
       input.end()
       streams.finished(last, callback)
     }
+    stages._final = waitForLast
     // The input can also bypass the result, as in source.pipe(lines()).compose(stage).
     this.once('finish', () => stages.end())
     // The source may have ended while the stage still works.

@@ -63,8 +63,8 @@ export function failPendingWrite(stream: Writable): void {
   const callback = state.writecb
   if (callback === null) return
   // An error for onwrite() would become that of the stream.
-  state.writecb = () =>
-    callback(stream.errored ?? namedError('Error', 'ERR_STREAM_DESTROYED', 'The stream was destroyed'))
+  const error = stream.errored ?? namedError('Error', 'ERR_STREAM_DESTROYED', 'The stream was destroyed')
+  state.writecb = callback.bind(undefined, error)
   builtin('process').nextTick(() => state.writecb && state.onwrite())
 }
 
