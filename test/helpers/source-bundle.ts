@@ -44,7 +44,7 @@ export async function setup(): Promise<void> {
   const files = readdirSync(fromRoot('src'), { recursive: true, encoding: 'utf8' }).map(withSlashes).sort()
   // The command runs when its entry is loaded.
   const modules = files.filter(file => /(?<!\.d)\.ts$/.test(file) && file !== 'cli/bin.ts')
-  const inputs = [...modules, LOADER].map(file => `src/${file}`)
+  const inputs = [...[...modules, LOADER].map(file => `src/${file}`), 'build/inspector-page.json']
   const hash = hashOf([...inputs, 'test/helpers/source-bundle.ts', 'tsconfig.json', 'package-lock.json'])
   const stamp = join(BUNDLE, 'inputs.sha256')
   if (existsSync(stamp) && readFileSync(stamp, 'utf8') === hash) return
