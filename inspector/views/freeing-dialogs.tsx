@@ -44,9 +44,9 @@ export function DeleteDialog({ name, state, onDone, onClose }: DialogProps & { n
         Delete it only if it will never run again. If retention.holdForConsumers lists it, remove it there too, or it
         holds the log again after the next start.
       </p>
-      {state.consumers?.some(known => known.name === name && known.isProjection) && (
+      {state.consumers?.some(known => known.name === name && known.isView) && (
         <p class="warn">
-          This deletes only the hold of the view, and not its database. Once the log has deleted entries that the view
+          This deletes only the hold of the view, and not its data. Once the log has deleted entries that the view
           lacks, the view can neither catch up nor be rebuilt without a backup of the log.
         </p>
       )}

@@ -21,7 +21,10 @@ export function Overview({ state, samples }: ViewProps) {
   const contents = [
     [state.mayHaveErased ? 'Entries, including erased' : 'Entries', formatCount(entries)],
     ['Consumers', formatCount(state.consumers?.filter(({ isView }) => !isView).length)],
-    ['Views', state.consumers?.filter(({ isView }) => isView).length || undefined],
+    [
+      'Views',
+      state.consumers?.filter(({ isView, holdKind }) => isView && holdKind !== 'snapshot-store').length || undefined,
+    ],
   ] as const
   return (
     <>

@@ -17,12 +17,14 @@ export function keepsLogFull(hold: HoldReport, oldest: SegmentInfo | undefined, 
   return oldest.sealed || (hold.kind !== 'view' && oldest.bytes >= FULL_BELOW_BYTES)
 }
 
-type Reader = Pick<InspectedConsumer, 'name' | 'isProjection' | 'state' | 'lagEntries'> & { step?: FailureStep }
+type Reader = Pick<InspectedConsumer, 'name' | 'isProjection' | 'holdKind' | 'state' | 'lagEntries'> & {
+  step?: FailureStep
+}
 
 /** A hold knows only its kind. The reader's report tells whether it is a view, and whether it needs help. */
 export function withReader(hold: HoldReport, readers: readonly Reader[]): HoldReport {
   const reader = readers.find(({ name }) => name === hold.name)
-  if (reader === undefined) return hold
+  if (reader === undefined || reader.holdKind !== undefined) return hold
   return { ...hold, label: reader.isProjection ? `view '${hold.name}'` : hold.label, step: stepOf(reader, hold) }
 }
 

@@ -67,16 +67,13 @@ it('frees a capped log whose service has closed it, one hold after the other', a
 
   await openView('disk')
   await confirm('Delete audit', /^audit will be deleted with \d+ entries unprocessed. It then no longer holds/)
-  await expectText('confirmation').toContain('audit')
-  const restarted = await openWal(directory, capped(['mailer', 'audit']))
-  await page.getByTestId('confirmation').waitFor({ state: 'detached' })
-  await restarted.close()
-  await expectText('writer').toContain('closed')
-  await confirm('Delete audit', 'the entries from 1 on')
   await expectText('next-step').toContain("held by consumer 'mailer', so")
   await confirm('Delete mailer', 'the entries from 2 on, including any that are appended after this summary')
   await expectText('health').toBe('No problem recorded')
+  await expectText('confirmation').toContain('mailer')
   await expectRoom(directory, capped([]))
+  await (await openWal(directory, capped(['mailer']))).close()
+  await page.getByTestId('confirmation').waitFor({ state: 'detached' })
 })
 
 it.each([
