@@ -5,7 +5,7 @@ import type { Logger } from '../../common/types/opening.js'
 import { BLOCK_BYTES, toBlockEnd } from '../../file-system/block.js'
 import { isIndexed } from '../../segments/catalog/index-file.js'
 import { indexName, keyFilterName, keyTableName } from '../../segments/model/name.js'
-import type { Segment } from '../../segments/model/segment.js'
+import { compareChains, type Segment } from '../../segments/model/segment.js'
 import type { SegmentStore } from '../../segments/writing/segment-store.js'
 import type { FileKeyIndex } from '../keys/key-index.js'
 
@@ -23,6 +23,7 @@ interface FileSizes {
   keyFilterBytes: number
   /** The segment's share of the current `SealedSizes.bytes`. */
   countedBytes: number
+  isCounted?: boolean
   /** `forget()` resets this to 'estimated', which tells a running measurement that its result may be out of date. */
   state: 'estimated' | 'measuring' | 'measured'
 }
@@ -30,7 +31,8 @@ interface FileSizes {
 interface SealedSizes {
   /** The segment list that the sizes belong to. */
   segments: readonly Segment[]
-  unmeasured: Segment[]
+  hasKeys: boolean | undefined
+  unmeasured: Set<Segment>
   bytes: number
   /** The part of `bytes` that belongs to segments whose current files have not been measured. */
   estimatedBytes: number
@@ -67,7 +69,7 @@ export class DiskUsage {
   readonly #keyIndex: DiskUsageConfig['keyIndex']
   readonly #files = new WeakMap<Segment, FileSizes>()
   #measured = Promise.resolve()
-  #sealed: SealedSizes | undefined
+  readonly #sealed: SealedSizes = { segments: [], hasKeys: false, unmeasured: new Set(), bytes: 0, estimatedBytes: 0 }
 
   constructor({ fs, logger, store, keyIndex, maxBytes, copyBytes }: DiskUsageConfig) {
     this.#logger = logger
@@ -77,6 +79,11 @@ export class DiskUsage {
     this.maxBytes = maxBytes
     this.#copyBytes = Math.min(copyBytes, Math.floor(maxBytes / 4))
     this.marginBytes = maxBytes === Infinity ? 0 : Math.floor(maxBytes / 16)
+  }
+
+  /** The sum of sizeOf() over all segments. */
+  get totalBytes(): number {
+    return this.#sealedSizes().bytes + this.#activeSize(0)
   }
 
   /** A segment's size on disk, with its index file and key table. */
@@ -125,7 +132,7 @@ export class DiskUsage {
 
   async #measure(): Promise<void> {
     const sizeOf = async (path: string) => (await this.#fs.stat(path))?.size ?? 0
-    for (const segment of this.#sealedSizes().unmeasured) {
+    for (const segment of [...this.#sealedSizes().unmeasured]) {
       const { path } = segment
       const files = this.#filesOf(segment)
       files.state = 'measuring'
@@ -140,7 +147,7 @@ export class DiskUsage {
         files.keyTableBytes = keyTableBytes
         files.keyFilterBytes = Math.max(files.keyFilterBytes, keyFilterBytes)
         if (files.state === 'measuring') files.state = 'measured'
-        this.#sealed = undefined
+        this.#recount(segment)
       } catch (error) {
         this.#logger.warn({ path, error }, 'cannot read the size of a segment, writes may pause')
       }
@@ -151,7 +158,7 @@ export class DiskUsage {
   claimForFilter(segment: Segment, bytes: number): boolean {
     if (this.missingBytes(bytes + BLOCK_BYTES) > 0) return false
     this.#filesOf(segment).keyFilterBytes = bytes
-    this.#sealed = undefined
+    this.#recount(segment)
     return true
   }
 
@@ -159,7 +166,7 @@ export class DiskUsage {
   forget(segment: Segment): void {
     const files = this.#files.get(segment)
     if (files !== undefined) files.state = 'estimated'
-    this.#sealed = undefined
+    this.#recount(segment)
   }
 
   #filesOf(segment: Segment): FileSizes {
@@ -182,22 +189,43 @@ export class DiskUsage {
     return toBlockEnd(active.bytes + addedBytes) + toBlockEnd(index) + toBlockEnd(keyTable)
   }
 
-  /** Adds up every segment again after any change. A key table that has yet to be written counts with its least size. */
+  /** Brings the sums in line with the segment list. The first key changes the size of every segment. */
   #sealedSizes(): SealedSizes {
     const { segments, hasKeys } = this.#store
-    if (this.#sealed?.segments === segments) return this.#sealed
-    const sealed: SealedSizes = { segments, unmeasured: [], bytes: 0, estimatedBytes: 0 }
-    for (const segment of segments.slice(0, -1)) {
-      const files = this.#filesOf(segment)
-      const keyTable = files.keyTableBytes || (hasKeys ? (this.#keyIndex.tableBytes(segment) ?? BLOCK_BYTES) : 0)
-      files.countedBytes = files.segmentAndIndexBytes + toBlockEnd(keyTable) + toBlockEnd(files.keyFilterBytes)
-      sealed.bytes += files.countedBytes
-      if (files.state === 'measured') continue
-      sealed.estimatedBytes += files.countedBytes
-      sealed.unmeasured.push(segment)
-    }
-    this.#sealed = sealed
+    const sealed = this.#sealed
+    if (sealed.segments === segments && sealed.hasKeys === hasKeys) return sealed
+    const { keptCount, outdated } = compareChains(sealed.segments, sealed.hasKeys === hasKeys ? segments : [])
+    Object.assign(sealed, { segments, hasKeys })
+    for (const segment of outdated) this.#uncount(segment)
+    for (const segment of segments.slice(keptCount, -1)) this.#count(segment)
     return sealed
+  }
+
+  /** A key table that has yet to be written counts with its least size. */
+  #count(segment: Segment): void {
+    const files = this.#filesOf(segment)
+    const keyTable =
+      files.keyTableBytes || (this.#store.hasKeys ? (this.#keyIndex.tableBytes(segment) ?? BLOCK_BYTES) : 0)
+    files.countedBytes = files.segmentAndIndexBytes + toBlockEnd(keyTable) + toBlockEnd(files.keyFilterBytes)
+    files.isCounted = true
+    this.#sealed.bytes += files.countedBytes
+    if (files.state === 'measured') return
+    this.#sealed.estimatedBytes += files.countedBytes
+    this.#sealed.unmeasured.add(segment)
+  }
+
+  /** Returns false if the sums did not include the segment. */
+  #uncount(segment: Segment): boolean {
+    const files = this.#files.get(segment)
+    if (!files?.isCounted) return false
+    files.isCounted = false
+    this.#sealed.bytes -= files.countedBytes
+    if (this.#sealed.unmeasured.delete(segment)) this.#sealed.estimatedBytes -= files.countedBytes
+    return true
+  }
+
+  #recount(segment: Segment): void {
+    if (this.#uncount(segment)) this.#count(segment)
   }
 }
 

@@ -10,7 +10,7 @@ import { type Clock, settlesWithin } from '../../util/clock.js'
 import { bestEffort, orUndefined } from '../../util/promises.js'
 import { type Deferred, deferred } from '../../util/waiters.js'
 import type { DiskUsage } from './disk-usage.js'
-import { decideRetention, expiredSegments, findContinuations, type SegmentCapacity } from './retention-policy.js'
+import { decideRetention, expiredSegments, type SegmentCapacity, trackContinuations } from './retention-policy.js'
 import { RetentionWarnings, type WarningsHost } from './retention-warnings.js'
 import type { SegmentAgeTracker } from './segment-age.js'
 
@@ -38,7 +38,10 @@ export interface RetentionHost extends Omit<WarningsHost, 'sizeOf'> {
   logger: Logger
   directory: string
   writer: RetentionWriter
-  usage: Pick<DiskUsage, 'sizeOf' | 'missingBytes' | 'bytesToFree' | 'excessBytes' | 'marginBytes' | 'measure'>
+  usage: Pick<
+    DiskUsage,
+    'sizeOf' | 'totalBytes' | 'missingBytes' | 'bytesToFree' | 'excessBytes' | 'marginBytes' | 'measure'
+  >
   /** The first index in storage. */
   firstIndex: () => number
   /** Whether an open replay has yet to read an entry up to `lastIndex`. */
@@ -95,6 +98,7 @@ export class RetentionManager {
   readonly #options: ResolvedRetention | undefined
   readonly #host: RetentionHost
   readonly #warnings: RetentionWarnings
+  readonly #findContinuations: ReturnType<typeof trackContinuations>
   readonly #pins = new Set<{ from: number }>()
   /** The makeRoom() calls in progress, with the functions that end them. */
   readonly #requests = new Map<() => void, Shortage>()
@@ -114,6 +118,7 @@ export class RetentionManager {
     this.#options = options
     this.#host = host
     this.holds = host.holds
+    this.#findContinuations = trackContinuations(host.segmentCapacity)
     this.#warnings = new RetentionWarnings({ ...host, sizeOf: segment => host.usage.sizeOf(segment) })
   }
 
@@ -374,7 +379,7 @@ export class RetentionManager {
     await usage.measure()
     if (this.holds.list('limit').length > 0) {
       const free = (await orUndefined(freeBytes?.())) ?? Infinity
-      this.#warnings.warn(this.#options!, this.#expired(), free)
+      this.#warnings.warn(this.#options!, this.#expired(), usage.totalBytes + free)
     }
     while (await this.#removeNext()) {
       this.#endWaitsForRemoval()
@@ -540,7 +545,7 @@ export class RetentionManager {
 
   #expiryInput(excessBytes: number) {
     const { limits } = this.#options!
-    const { usage, segmentCapacity } = this.#host
+    const { usage } = this.#host
     const segments = this.#host.segments()
     // Most of the excess is about to be compressed away. A full disk cannot wait, but gets one segment at a time.
     const backlogLimit = this.#shortage === 'disk-full' ? 1 : 0
@@ -549,7 +554,7 @@ export class RetentionManager {
     return {
       segments,
       limits,
-      continuations: mayExceedCount ? findContinuations(segments, segmentCapacity) : new Set<Segment>(),
+      continuations: mayExceedCount ? this.#findContinuations(segments) : new Set<Segment>(),
       ageOf: this.#ageReader(),
       sizeOf: (segment: Segment) => usage.sizeOf(segment),
       excessBytes: this.#host.compressionBacklog() === 'none' ? excessBytes : Math.min(excessBytes, backlogLimit),

@@ -1,5 +1,6 @@
 import type { RetentionLimits } from '../../common/options.js'
-import type { Segment } from '../../segments/model/segment.js'
+import { compareChains, type Segment } from '../../segments/model/segment.js'
+import { bisect } from '../../util/arrays.js'
 
 export interface RetainedSegment {
   readonly lastIndex: number
@@ -45,8 +46,9 @@ export interface RetentionInput<S extends RetainedSegment> extends ExpiryInput<S
  */
 export function decideRetention<S extends RetainedSegment>(input: RetentionInput<S>): S[] {
   const { segments, heldFrom, pinnedFrom, shortage, unconsumedFrom = Infinity } = input
-  const consumed = input.deleteConsumed ? segments.filter(({ lastIndex }) => lastIndex < unconsumedFrom) : []
-  const expiredCount = Math.max(consumed.length, expiredSegments(input).length)
+  const consumedCount = bisect(0, segments.length, at => segments[at]!.lastIndex >= unconsumedFrom)
+  const expired = expiredSegments(input, shortage === undefined ? heldFrom : Infinity)
+  const expiredCount = Math.max(input.deleteConsumed ? consumedCount : 0, expired.length)
   const remove: S[] = []
   let missingBytes = shortage?.bytes ?? 0
   for (const segment of segments) {
@@ -61,14 +63,14 @@ export function decideRetention<S extends RetainedSegment>(input: RetentionInput
   return remove
 }
 
-/** The oldest sealed segments that exceed a limit, ignoring holds and pins. */
-export function expiredSegments<S extends RetainedSegment>(input: ExpiryInput<S>): S[] {
+/** The oldest sealed segments that exceed a limit and end before index `end`. */
+export function expiredSegments<S extends RetainedSegment>(input: ExpiryInput<S>, end = Infinity): S[] {
   const { segments, limits, ageOf, sizeOf, continuations = new Set() } = input
   let count = segments.length - continuations.size
   let { excessBytes } = input
   const expired: S[] = []
   for (const [i, segment] of segments.entries()) {
-    if (!segment.sealed) break
+    if (!segment.sealed || segment.lastIndex >= end) break
     const isOld = (ageOf(segment) ?? Number.NEGATIVE_INFINITY) > limits.maxAgeMs
     if (count <= limits.maxSegments && excessBytes <= 0 && !isOld) break
     expired.push(segment)
@@ -93,7 +95,7 @@ export interface SegmentCapacity {
  * Retention therefore treats such a segment as a continuation of its predecessor, until together they have reached
  * `capacity`.
  */
-export function findContinuations(segments: readonly Segment[], capacity: SegmentCapacity): Set<Segment> {
+function findContinuations(segments: readonly Segment[], capacity: SegmentCapacity): Set<Segment> {
   const continuations = new Set<Segment>()
   let bytes = 0
   let entries = 0
@@ -108,4 +110,21 @@ export function findContinuations(segments: readonly Segment[], capacity: Segmen
     entries += segment.lastIndex - segment.firstIndex + 1
   }
   return continuations
+}
+
+/** Returns a findContinuations() that examines only what has changed since its last call. */
+export function trackContinuations(capacity: SegmentCapacity): (segments: readonly Segment[]) => ReadonlySet<Segment> {
+  const found = new Set<Segment>()
+  let known: readonly Segment[] = []
+  return segments => {
+    const { keptCount, outdated } = compareChains(known, segments)
+    known = segments
+    // Whether a segment is one depends on its predecessors, back to the first that is not.
+    let start = found.has(segments[0]!) ? 0 : Math.max(0, keptCount - 1)
+    while (start > 0 && found.has(segments[start]!)) start--
+    const changed = segments.slice(start)
+    for (const segment of [...outdated, ...changed]) found.delete(segment)
+    for (const segment of findContinuations(changed, capacity)) found.add(segment)
+    return found
+  }
 }

@@ -30,10 +30,10 @@ export class RetentionWarnings {
   }
 
   /** Reports each hold that has grown or stalled, if it keeps expired segments or half of the space that the log can use. */
-  warn({ limits, whenFull }: ResolvedRetention, expired: readonly Segment[], freeBytes: number): void {
+  warn({ limits, whenFull }: ResolvedRetention, expired: readonly Segment[], usableBytes: number): void {
     const { holds, reports } = this.#host
     const segments = this.#host.segments()
-    const maxBytes = Math.min(limits.maxBytes, this.bytesFrom(segments, 0) + freeBytes)
+    const maxBytes = Math.min(limits.maxBytes, usableBytes)
     const onlyPauses = whenFull === 'pause' && maxBytes === limits.maxBytes
     const readers = holds.list('limit').filter(({ kind }) => kind !== 'write-stream')
     const lagging = holds.needing('limit', segments.at(-1)!.firstIndex - 1)

@@ -4,7 +4,7 @@ import type { ClockStepInfo } from '../../common/types/events.js'
 import type { Logger } from '../../common/types/opening.js'
 import type { WalStats } from '../../common/types/reports.js'
 import type { EventPublisher } from '../../engine/event-publisher.js'
-import type { Segment } from '../../segments/model/segment.js'
+import { compareChains, type Segment } from '../../segments/model/segment.js'
 import { minimum } from '../../util/arrays.js'
 import type { Clock } from '../../util/clock.js'
 import { type ClockState, ClockStateFile, type ClockStep } from './clock-state.js'
@@ -93,6 +93,7 @@ export class SegmentAgeTracker {
   #isLoaded = false
   #savedAt = Number.NEGATIVE_INFINITY
   #writing: Promise<void> = Promise.resolve()
+  #noticed: readonly Segment[] = []
   #waitUntil: number
   #reported = { steps: 0, lastStepMs: 0 }
   #closed = false
@@ -208,8 +209,10 @@ export class SegmentAgeTracker {
 
   /** A truncation, or the first write after a restore, begins a segment without a rotation. Its age starts here. */
   #noticeSegments(): void {
-    for (const segment of this.#config.segments())
+    const segments = this.#config.segments()
+    for (const segment of segments.slice(compareChains(this.#noticed, segments).keptCount))
       this.#sinceOpened(segment.sealed ? this.#sealedAt : this.#createdAt, segment)
+    this.#noticed = segments
   }
 
   get #activeId(): number {

@@ -28,6 +28,7 @@ function setUp({ holdForConsumers = true } = {}) {
     firstIndex: () => chain.segments[0]!.lastIndex - 9,
     usage: {
       sizeOf: () => 100,
+      totalBytes: 0,
       missingBytes: () => 0,
       bytesToFree: () => 0,
       excessBytes: () => 0,
