@@ -28,7 +28,7 @@ export function describeHealth(wal: WalBase<unknown>): DescribeHealth {
   /** A problem that does not know when it began is as old as its first report. */
   function withSince(problem: Problem): Problem {
     const since = Math.min(problem.since ?? systemClock.now(), sinceByProblem.get(keyOf(problem)) ?? Infinity)
-    return { ...problem, since, message: printable(problem.message, MESSAGE_MAX_LENGTH) }
+    return { ...problem, since, message: shortMessage(problem) }
   }
 
   return () => {
@@ -45,6 +45,13 @@ export function describeHealth(wal: WalBase<unknown>): DescribeHealth {
     const fullFrom = isAtLimit ? wal.firstIndex : undefined
     return { health: { status: wal.status, fullFrom, problems, consumers }, isIdle }
   }
+}
+
+/** The advice for a full log loses only whole sentences, so that no step is left without its condition. */
+function shortMessage({ kind, message }: Problem): string {
+  const hasSteps = message.length > MESSAGE_MAX_LENGTH && ['max-bytes', 'disk-full', 'hold'].includes(kind)
+  const end = hasSteps ? message.lastIndexOf('. ', MESSAGE_MAX_LENGTH - 1) + 1 : 0
+  return printable(message.slice(0, end || undefined), MESSAGE_MAX_LENGTH)
 }
 
 function keyOf({ kind, name }: Problem): string {
