@@ -1,8 +1,8 @@
-import { logProblems } from '../api/health.js'
+import { checkedConsumers, logProblems } from '../api/health.js'
 import { summarizeError, withOldestRetry } from '../checkpoints/status.js'
 import type { ReportedConsumer } from '../codec/metadata/health-block.js'
 import { internalsOf } from '../common/internals.js'
-import { isClosing, isWorking } from '../common/status.js'
+import { isClosing } from '../common/status.js'
 import type { ConsumerInfo } from '../common/types/consumers.js'
 import type { WalBase } from '../common/types/log.js'
 import type { Problem } from '../common/types/reports.js'
@@ -33,7 +33,7 @@ export function describeHealth(wal: WalBase<unknown>): DescribeHealth {
 
   return () => {
     if (isClosing(wal) || isWriteStuck()) return undefined
-    const infos = isWorking(wal) ? internalsOf(wal)!.consumers.ownInfos() : []
+    const infos = checkedConsumers(wal)
     const problems = logProblems(wal, infos).map(withSince)
     sinceByProblem = new Map(problems.map(problem => [keyOf(problem), problem.since]))
     const isIdle = wal.status === 'open' && awaitedIndex === undefined && problems.length === 0 && !infos.some(hasWork)

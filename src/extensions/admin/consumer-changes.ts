@@ -121,7 +121,7 @@ export interface Backlog {
 export async function backlogOf(reader: WalBase<unknown>, name: string): Promise<Backlog> {
   const { log, consumers } = internalsOf(reader)!
   const stored = (await consumers.storedPositions()).find(position => position.name === name)
-  const savedState = consumers.infos().find(row => row.holdKind && row.name === name)
+  const savedState = reader.consumers().find(row => row.holdKind && row.name === name)
   const firstIndex = Math.max((stored?.index ?? savedState?.checkpointIndex ?? 0) + 1, reader.firstIndex)
   const range = { firstIndex, lastIndex: reader.committedIndex }
 

@@ -485,7 +485,7 @@ describe('a saved state without a checkpoint', () => {
       stepMs = 5000
       expect(await wal.compact()).toMatchObject({ erasedEntries: 0, heldBy: [expect.any(String)] })
       stepMs = 1
-      const [report] = await Promise.all([wal.compact(), turns(50).then(() => save[holdKind]())])
+      const [report] = await Promise.all([wal.compact(), turns(50).then<unknown>(() => save[holdKind]())])
       expect(report).toMatchObject({ erasedEntries: 1, heldBy: [] })
     })
   })
@@ -493,7 +493,7 @@ describe('a saved state without a checkpoint', () => {
   test.each([
     { save: 'first', stalled: 'rename' },
     { save: 'later', stalled: 'syncDirectory' },
-  ])("a store survives a power loss during the $stalled of its $save save", async ({ save: nth, stalled }) => {
+  ])('a store survives a power loss during the $stalled of its $save save', async ({ save: nth, stalled }) => {
     const { fileSystem, common, wal, save } = await setUpStates({ retention: { maxSegments: 1 } })
     if (nth === 'later') await save['snapshot-store']()
     await wal.append('second')

@@ -1,3 +1,4 @@
+import { once } from 'node:events'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
 import { snapshotStore } from '../../../src/index.js'
@@ -29,4 +30,19 @@ it('keeps a snapshot and reports the gap if the head is truncated past its epoch
   await wal.truncateBefore(5)
   expect(await store.prune(wal)).toEqual({ deleted: [], retainFrom: 3 })
   expect(await walError(store.load(wal), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
+})
+
+it('pauses a bounded log for a store in the log, until that saves', async () => {
+  const wal = await openWriter(nats.nc, uniqueName(), { retention: { maxBytes: 10_000 } })
+  const store = snapshotStore<string>(`${wal.directory}/snapshots/engine`)
+  await store.save(wal, await wal.append('first'), 'state')
+  const paused = once(wal, 'pause')
+  await wal
+    .appendBatch(Array(20).fill('x'.repeat(1000)))
+    .then(() => wal.append('last'))
+    .catch(() => {})
+  expect(await paused).toMatchObject([{ error: { heldBy: ["snapshot store 'snapshots/engine'"] } }])
+
+  await Promise.all([once(wal, 'resume'), store.save(wal, wal.committedIndex, 'state')])
+  expect(await store.load(wal)).toBeDefined()
 })

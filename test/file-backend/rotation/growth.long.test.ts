@@ -1,8 +1,8 @@
 import { Session } from 'node:inspector/promises'
 import { expect, it } from 'vitest'
 import { internalsOf } from '../../../src/common/internals.js'
-import type { FileLog } from '../../../src/file-backend/file-log.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
+import type { FileLog } from '../../../src/file-backend/file-log.js'
 import { follow } from '../../../src/file-backend/follow.js'
 import { text } from '../../../src/index.js'
 import { withOverrides } from '../../../src/util/overrides.js'
@@ -22,7 +22,9 @@ async function countCalls(run: () => Promise<void>): Promise<Map<string, number>
   await run()
   const { result } = await session.post('Profiler.takePreciseCoverage')
   session.disconnect()
-  const functions = result.filter(({ url }) => url.startsWith('file:') && !url.includes('testing')).flatMap(({ functions }) => functions)
+  const functions = result
+    .filter(({ url }) => url.startsWith('file:') && !url.includes('testing'))
+    .flatMap(({ functions }) => functions)
   return new Map(
     functions.map(({ functionName, ranges: [all] }) => [`${functionName}@${all!.startOffset}`, all!.count]),
   )
