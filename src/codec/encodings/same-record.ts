@@ -2,9 +2,9 @@
 
 import type { Encoding, Entry } from '../../common/types/entries.js'
 import { builtin } from '../../util/builtins.js'
-import { decodeAsStored, encodeBytes, encodeData, inputFor, json, lineInputOf } from './encoding.js'
+import { decodeAsStored, decodeData, encodeBytes, encodeData, inputFor, json, lineInputOf } from './encoding.js'
 import { differOnlyInGenerated } from './generated.js'
-import { attempt, differences, FAILED, valueAt, withValues } from './json-tree.js'
+import { attempt, differences, FAILED, isSameAt, valueAt, withValues } from './json-tree.js'
 import { encodeStructured, plainStructured, structuredWithoutPrototypes } from './structured.js'
 
 /** Equal values can have other bytes: encryption adds a nonce, and a sender may write properties in any order. */
@@ -23,8 +23,23 @@ export function isSameRecord(
   const storedValue = decodeAsStored(decoder, inputFor(decoder, stored.data), stored)
   const sentValue = decodeAsStored(decoder, inputFor(decoder, sent), stored)
   const isSent = (value: unknown) => builtin('util').isDeepStrictEqual(value, sentValue)
-  const isSame = isSent(storedValue) || (isNullAbsent && isSent(withNullsOf(sentValue, storedValue)))
-  return isSame && isPlainValue(sentValue)
+  if (isSent(storedValue)) return isPlainValue(sentValue)
+  const known = withFieldsAsRead(encoding, stored, storedValue, sentValue)
+  return isSent(isNullAbsent ? withNullsOf(sentValue, known) : known) && isPlainValue(sentValue)
+}
+
+/** Copies `value`, which `entry` stores, with each field of `sent` that it lacks and that readers get anyway, such as a default. */
+function withFieldsAsRead(
+  encoding: Encoding<never, unknown>,
+  entry: Entry<Buffer>,
+  value: unknown,
+  sent: unknown,
+): unknown {
+  const lacking = differences(value, sent).filter(path => valueAt(value, path) === undefined)
+  if (lacking.length === 0) return value
+  const read = attempt(() => decodeData(encoding, Buffer.from(entry.data), entry.index, entry))
+  const added = lacking.filter(path => isSameAt(path, read, sent))
+  return withValues(value, added, sent)
 }
 
 /** Copies `stored`. Each field that is null in one record and absent in the other becomes as it is in `sent`. */
@@ -56,7 +71,8 @@ export function isSameInput(
 
   const clockFields = clockFieldsOf.get(encoding) ?? new Map()
   clockFieldsOf.set(encoding, clockFields)
-  const known = isNullAbsent ? withNullsOf(sentValue, decode(stored.data)) : decode(stored.data)
+  const asRead = withFieldsAsRead(encoding, stored, decode(stored.data), sentValue)
+  const known = isNullAbsent ? withNullsOf(sentValue, asRead) : asRead
   return differOnlyInGenerated(known, sentValue, decode(given), rerun, clockFields)
 }
 
