@@ -66,9 +66,8 @@ export function withReport<Options, Stream extends Writable>(Base: new (options:
     }
 
     #runInTurn(number: number, answer: () => void): void {
-      this.#ready.set(number, answer)
-      while (this.#ready.has(this.#nextToRun)) {
-        const run = this.#ready.get(this.#nextToRun)!
+      if (number !== this.#nextToRun) return void this.#ready.set(number, answer)
+      for (let run: (() => void) | undefined = answer; run !== undefined; run = this.#ready.get(this.#nextToRun)) {
         this.#ready.delete(this.#nextToRun++)
         run()
       }
