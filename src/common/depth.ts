@@ -45,7 +45,8 @@ export function withStateDepth<Result>(encode: () => Result): Result {
 export const isNewRecord = (): boolean => !scope[IS_LIFTED] && !isEncodingState()
 
 /**
- * Lifts the limit while `encode` runs, for a value that is not new, such as one that was read from a log.
+ * Runs `encode` for a value that is not new, such as one that was read from a log. It has no limit of depth, and a schema
+ * only validates it, so the payload is the schema's input.
  * This is not an argument of the encoder, because a custom encoding may wrap a built-in one.
  */
 export function asCopy<Result>(encode: () => Result): Result {

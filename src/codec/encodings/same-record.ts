@@ -11,7 +11,7 @@ import { encodeStructured, plainStructured, structuredWithoutPrototypes } from '
 export function isSameRecord(
   encoding: Encoding<never, unknown>,
   stored: Entry<Buffer>,
-  sent: Buffer,
+  sent: Uint8Array,
   isNullAbsent = false,
 ): boolean {
   if (stored.data.equals(sent)) return true
@@ -21,7 +21,7 @@ export function isSameRecord(
   if (decoder !== encoding && isFarLonger(stored.data, sent)) return false
 
   const storedValue = decodeAsStored(decoder, inputFor(decoder, stored.data), stored)
-  const sentValue = decodeAsStored(decoder, inputFor(decoder, sent), stored)
+  const sentValue = decodeAsStored(decoder, Buffer.from(sent), stored)
   const isSent = (value: unknown) => builtin('util').isDeepStrictEqual(value, sentValue)
   if (isSent(storedValue)) return isPlainValue(sentValue)
   const known = withFieldsAsRead(encoding, stored, storedValue, sentValue)
@@ -55,7 +55,7 @@ function withNullsOf(sent: unknown, stored: unknown): unknown {
 export function isSameInput(
   encoding: Encoding<never, unknown>,
   stored: Entry<Buffer>,
-  sent: Buffer,
+  sent: Uint8Array,
   given: Buffer | undefined,
   isNullAbsent = false,
 ): boolean {
@@ -79,7 +79,7 @@ export function isSameInput(
 const clockFieldsOf = /* @__PURE__ */ new WeakMap<object, Map<string, boolean>>()
 
 /** A short input must not cost the decoding of a long record. An escape takes at most six bytes for one. */
-function isFarLonger(stored: Buffer, sent: Buffer): boolean {
+function isFarLonger(stored: Buffer, sent: Uint8Array): boolean {
   return stored.length > 8 * sent.length + 8192
 }
 

@@ -48,7 +48,7 @@ export interface ProducerLog<In, Result> extends Pick<LogReader<unknown>, 'name'
   readonly sharedReader?: LogReader<unknown>
 }
 
-type Encoded = readonly EntryInput<Uint8Array>[]
+export type Encoded = readonly EntryInput<Uint8Array>[]
 
 /** Routes the chunks of a stream to their producers: the one in the stream's options, or those that the chunks name. */
 export class StreamProducers<In, Result = IndexRange> {
@@ -107,7 +107,8 @@ export class StreamProducers<In, Result = IndexRange> {
 
     const { id } = checks
     const producer = this.#producers.get(id) ?? this.#lease(id, false)
-    if (this.#mustLoad(producer)) return 'unloaded'
+    this.#unloaded = producer.isLoaded ? undefined : producer
+    if (!producer.isLoaded) return 'unloaded'
     if (producer.isNumbered) return producer.appendNumbered(entries, checks, encoded, rotationValue)
 
     const sequence = checkSequence(
@@ -119,16 +120,6 @@ export class StreamProducers<In, Result = IndexRange> {
     this.#gaps.delete(id)
     const contiguous = checks.contiguous && !producer.isWithinGap(sequence, gap)
     return producer.appendAt(sequence, entries, { verify: checks.verify, contiguous }, encoded, rotationValue)
-  }
-
-  /** Whether the producer in the stream's options is not loaded yet. If so, continue as after 'unloaded'. */
-  mustLoadOwn(): boolean {
-    return this.#own !== undefined && this.#mustLoad(this.#own)
-  }
-
-  #mustLoad(producer: StreamProducer<In, Result>): boolean {
-    this.#unloaded = producer.isLoaded ? undefined : producer
-    return !producer.isLoaded
   }
 
   /** Call it right after append() for the stream's own numbered producer. */

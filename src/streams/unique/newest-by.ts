@@ -171,7 +171,7 @@ function toRevision(given: unknown): Revision | undefined {
 
   const ms = typeof given === 'string' ? parseTime(given) : toEpochMs(given as Date)
   if (!Number.isInteger(ms)) return undefined
-  const finer = typeof given === 'string' ? /\.\d{3}(\d{1,6})/.exec(given)?.[1] : undefined
+  const finer = typeof given === 'string' && given[23] !== 'Z' ? /\.\d{3}(\d{1,6})/.exec(given)?.[1] : undefined
   return { value: ms, isTime: true, finer: finer === undefined ? 0 : Number(finer.padEnd(6, '0')) }
 }
 

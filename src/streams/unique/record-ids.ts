@@ -19,7 +19,7 @@ export class RecordIds {
   readonly #hasNewestBy: boolean
 
   constructor(uniqueBy: (record: never) => unknown, hasNewestBy: boolean) {
-    this.#uniqueBy = record => uniqueBy(record as never)
+    this.#uniqueBy = uniqueBy.bind(undefined) as (record: unknown) => unknown
     this.#hasNewestBy = hasNewestBy
   }
 

@@ -1,5 +1,5 @@
 import { conversionCount } from '../../codec/encodings/conversion.js'
-import { acquireScratch, decodeAsStored, encodeToScratch, releaseScratch } from '../../codec/encodings/encoding.js'
+import { decodeAsStored, encodeToScratch } from '../../codec/encodings/encoding.js'
 import { attempt, differences } from '../../codec/encodings/json-tree.js'
 import { isSameInput, isSameRecord } from '../../codec/encodings/same-record.js'
 import { copyOfPayload } from '../../codec/encodings/upcast-trial.js'
@@ -14,7 +14,7 @@ import { lacksDescriptor } from '../../common/shortage.js'
 import type { Entry, EntryInput } from '../../common/types/entries.js'
 import type { StreamInputOptions } from '../../common/types/write-streams.js'
 import { sleep } from '../../util/timers.js'
-import { checkUniqueBy } from '../input/input.js'
+import { checkUniqueBy, toEntry } from '../input/input.js'
 import { recordError } from '../input/record-error.js'
 import { alwaysFittingBytes, assertBatchFits } from '../input/unstorable.js'
 import { sourceValue } from '../producer/producer.js'
@@ -40,12 +40,15 @@ const DESCRIPTOR_RETRY_MS = 100
 const NO_ENTRY = { index: 0, term: 0, timestamp: 0, checksum: 0 }
 
 /** The index of a new entry, or why there is none. After 'unloaded', await load() and repeat the call. */
-export type Outcome = number | 'repeat' | 'unloaded' | WalError
+type Outcome = number | 'repeat' | 'unloaded' | WalError
 
 /** What the encoding and the application's functions have returned for a valid record. */
-interface Candidate<Payload = Uint8Array> extends RecordId, Offer<Payload> {
+interface Candidate extends RecordId, Offer {
   readonly time: number | undefined
 }
+
+/** An error if the record is invalid. */
+export type Prepared = Candidate | WalError
 
 /**
  * The option `uniqueBy` of a write stream. A record's id is the key of its entry, so nothing else is stored, and the
@@ -57,6 +60,8 @@ export class UniqueBy {
   /** The stream may finish only once the first copies of its repeats are durable, whichever stream has accepted them. */
   lastMatched = 0
   readonly #log: LogBackend<unknown, never>
+  /** Only with `input: 'entry'`. */
+  readonly #toEntry: ((chunk: unknown) => EntryInput<unknown>) | undefined
   readonly #ids: RecordIds
   readonly #newestBy: NewestBy | undefined
   readonly #times: RecordTimes | undefined
@@ -72,8 +77,6 @@ export class UniqueBy {
   readonly #matchesOldVersions: boolean
   readonly #fittingBytes: number
   readonly #maxEntryBytes: number
-  /** The record that waits for load(). The application's functions must not get it again. */
-  #waiting: Candidate | undefined
   /** The last entry that this stream has appended, or has matched in #matchRerun(). */
   #position = 0
   #lacksDescriptor = false
@@ -87,7 +90,10 @@ export class UniqueBy {
   ) {
     checkUniqueBy(call, log, options)
     this.#log = log
-    this.#ids = new RecordIds(options.uniqueBy!, options.newestBy !== undefined)
+    const hasNewestBy = options.newestBy !== undefined
+    const entryOf = (chunk: unknown) => toEntry(call, chunk as EntryInput<unknown>, undefined, hasNewestBy)
+    this.#toEntry = options.input === 'entry' ? entryOf : undefined
+    this.#ids = new RecordIds(options.uniqueBy!, hasNewestBy)
     this.#newestBy = options.newestBy && new NewestBy(options.newestBy, log)
     this.#times = options.timeOf && new RecordTimes(options.timeOf, log, index => this.#entryAt(index)?.timestamp)
     this.#rotateBy = rotateBy
@@ -100,38 +106,6 @@ export class UniqueBy {
     this.#maxEntryBytes = log.writer.builder.sizeLimits.maxEntryBytes
   }
 
-  /** Returns an error if the record is at fault, and throws if the program or the log is. */
-  append(chunk: unknown, entry: EntryInput<unknown> | undefined): Outcome {
-    acquireScratch()
-    try {
-      const candidate = this.#waiting ?? this.#prepare(chunk, entry)
-      if (!('payload' in candidate)) return candidate
-
-      const outcome = this.#storeOrWait(candidate)
-      this.#waiting = outcome === 'unloaded' ? withOwnPayload(candidate) : undefined
-      return outcome
-    } finally {
-      releaseScratch()
-    }
-  }
-
-  /**
-   * For a source that cannot wait. Takes the record that append() has left waiting, or else this one, and returns a
-   * function that tries to store it. The record is encoded now, because its source may reuse it.
-   */
-  defer(chunk: unknown, entry: EntryInput<unknown> | undefined): () => Outcome {
-    acquireScratch()
-    try {
-      const prepared = this.#waiting ?? this.#prepare(chunk, entry)
-      this.#waiting = undefined
-      if (!('payload' in prepared)) return () => prepared
-      const candidate = withOwnPayload(prepared)
-      return () => this.#storeOrWait(candidate)
-    } finally {
-      releaseScratch()
-    }
-  }
-
   /** Returns undefined if no record is waiting for an entry or a file descriptor. */
   load(): Promise<void> | undefined {
     if (!this.#lacksDescriptor) return this.#ahead?.load() ?? this.#fetched?.load()
@@ -141,24 +115,26 @@ export class UniqueBy {
 
   // ---- The application's code
 
-  #prepare(chunk: unknown, entry: EntryInput<unknown> | undefined): Candidate | WalError {
+  /** Runs once for each record, and stores nothing. The payload is in the scratch buffer, which the caller must hold. */
+  prepare(chunk: unknown): Prepared {
     this.#fetched?.release()
     this.#ahead?.release()
-    const data = entry === undefined ? chunk : entry.data
-    const conversions = conversionCount()
+    let entry: EntryInput<unknown> | undefined
     let payload: Uint8Array
+    const conversions = conversionCount()
     try {
-      payload = encodeToScratch(this.#log.encoding, data as never, this.#maxEntryBytes)
+      entry = this.#toEntry?.(chunk)
+      payload = encodeToScratch(this.#log.encoding, (entry ? entry.data : chunk) as never, this.#maxEntryBytes)
     } catch (error) {
       return recordError(error)
     }
-    const isConverted = data instanceof VerbatimLine ? payload !== data.bytes : conversionCount() > conversions
 
+    const data = entry ? entry.data : chunk
+    const isConverted = data instanceof VerbatimLine ? payload !== data.bytes : conversionCount() > conversions
     const written = sourceValue(chunk)
-    const isEntry = entry !== undefined
     const stored = isConverted && decodeAsStored(this.#log.encoding, Buffer.from(payload), NO_ENTRY)
-    const id = this.#ids.idOf(written, !isConverted ? written : isEntry ? { data: stored } : stored)
-    if (isEntry && hasOwnKey(entry, id)) throw ownKey()
+    const id = this.#ids.idOf(written, !isConverted ? written : entry ? { data: stored } : stored)
+    if (entry && hasOwnKey(entry, id)) throw ownKey()
     const { key, writtenKey } = id
     if (payload.length > this.#fittingBytes || entry?.headers !== undefined) {
       try {
@@ -173,14 +149,14 @@ export class UniqueBy {
     }
 
     const time = this.#times?.timeOf(written)
-    const rotationValue = this.#rotateBy?.valueFor(chunk)
+    const rotationValue = this.#rotateBy?.(chunk)
     return { key, writtenKey, payload, entry, data, isConverted, time, rotationValue }
   }
 
   // ---- The log
 
   /** A lookup changes nothing, so it can be repeated. The error of a log that has failed is final. */
-  #storeOrWait(candidate: Candidate): Outcome {
+  store(candidate: Candidate): Outcome {
     // A log that has failed or closed cannot vouch for a repeat either.
     this.#log.writer.assertOpen()
     try {
@@ -220,7 +196,7 @@ export class UniqueBy {
     const mayBeOriginal = this.#matchesOldVersions && stored.version === 2 && !stored.data.equals(payload)
     const original = mayBeOriginal ? stored.replacesIndex : undefined
     if (original !== undefined && this.#originals?.match(original, key, payload)) return this.#repeat(original)
-    return this.#compare(withOwnPayload(candidate), stored)
+    return this.#compare(candidate, stored)
   }
 
   /**
@@ -237,10 +213,9 @@ export class UniqueBy {
     const stored = ahead.get(index)
     if (stored === undefined) return 'unloaded'
 
-    const offer = withOwnPayload(candidate)
-    if (!isLive(stored) || this.#orderOf(offer, stored) !== 'same') return undefined
+    if (!isLive(stored) || this.#orderOf(candidate, stored) !== 'same') return undefined
     const mayBeNewer = index < latestIndex && !this.#matchesOldVersions
-    if (mayBeNewer && this.#newestBy!.compare(offer, stored) !== 'equal') return undefined
+    if (mayBeNewer && this.#newestBy!.compare(candidate, stored) !== 'equal') return undefined
     this.#position = index
     return this.#repeat(index)
   }
@@ -279,7 +254,7 @@ export class UniqueBy {
   }
 
   /** Compares by value, with each entry of the key. It has several after a correction, or if the application has appended to it. */
-  #compare(offer: Candidate<Buffer>, latest: Entry<Buffer>): Outcome {
+  #compare(offer: Candidate, latest: Entry<Buffer>): Outcome {
     const { key, payload } = offer
     const latestIndex = latest.index
     const newestBy = this.#newestBy
@@ -301,7 +276,7 @@ export class UniqueBy {
   }
 
   /** Reruns the schema last, which is slow. A newer record needs that only if its revision may come from a clock. */
-  #orderOf(offer: Candidate<Buffer>, stored: Entry<Buffer>): Order | 'same' | WalError | undefined {
+  #orderOf(offer: Candidate, stored: Entry<Buffer>): Order | 'same' | WalError | undefined {
     const { encoding } = this.#log
     const { payload, isConverted, data } = offer
     if (stored.data.equals(payload)) return 'same'
@@ -322,8 +297,8 @@ export class UniqueBy {
     return findLatest(keyIndex, key, range).index
   }
 
-  #differingFields(stored: Entry<Buffer>, sent: Buffer): string[] {
-    const decode = (data: Buffer) => attempt(() => decodeAsStored(this.#log.encoding, Buffer.from(data), stored))
+  #differingFields(stored: Entry<Buffer>, sent: Uint8Array): string[] {
+    const decode = (data: Uint8Array) => attempt(() => decodeAsStored(this.#log.encoding, Buffer.from(data), stored))
     const paths = differences(decode(stored.data), decode(sent))
     return paths.filter(path => path.length > 0).map(path => `data.${path.join('.')}`)
   }
@@ -338,9 +313,9 @@ export class UniqueBy {
   }
 }
 
-/** The next call of the encoder overwrites the scratch buffer. */
-function withOwnPayload(candidate: Candidate): Candidate<Buffer> {
-  return { ...candidate, payload: copyOfPayload(candidate.payload) }
+/** For a record that must wait. A copy of every payload would cost an import a tenth more CPU time. */
+export function withOwnPayload(record: Prepared): Prepared {
+  return 'payload' in record ? { ...record, payload: copyOfPayload(record.payload) } : record
 }
 
 /** An entry from another log has the stored spelling, and one from the application can have the written one. */

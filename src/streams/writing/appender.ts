@@ -2,10 +2,11 @@ import type { Writable } from 'node:stream'
 import { encodeData, lineInputOf } from '../../codec/encodings/encoding.js'
 import { jsonChecker } from '../../codec/encodings/plain-json.js'
 import { repeatsName } from '../../codec/encodings/repeated-name.js'
+import type { RotationValue } from '../../common/backend/admission.js'
 import type { Log } from '../../common/backend/log.js'
 import { BatchSize } from '../../common/batch-limits.js'
 import { isError, WalError } from '../../common/errors.js'
-import type { Encoding, EntryInput } from '../../common/types/entries.js'
+import type { Encoding } from '../../common/types/entries.js'
 import type { BatchChunk, LinesOptions, StreamInputOptions, StreamReport } from '../../common/types/write-streams.js'
 import { show } from '../../common/validate.js'
 import { systemClock } from '../../util/clock.js'
@@ -20,10 +21,10 @@ import { RECORD_ERRORS, recordError } from '../input/record-error.js'
 import { assertBatchFits } from '../input/unstorable.js'
 import { VerbatimSplitter } from '../input/verbatim-splitter.js'
 import { type Callback, destroyedError, settle } from '../node/lifecycle.js'
-import { type ProducerLog, StreamProducers } from '../producer/producer.js'
+import { type Encoded, type ProducerLog, StreamProducers } from '../producer/producer.js'
 import { expectLine } from './expected-appends.js'
 import { type PacedLog, type Pacing, WithBackpressure, WithoutBackpressure } from './pacing.js'
-import { RotateBy } from './rotate-by.js'
+import { checkedRotateBy, type RotateBy } from './rotate-by.js'
 
 /** The function that created a stream, as messages name it. */
 export type StreamCall = 'writable()' | 'transform()' | 'appendTo()'
@@ -54,6 +55,9 @@ interface Repeats {
  * 2. Pass the chunks to append(), in order. If the log has no room, or a producer is not loaded, ask the Pacing what to await.
  * 3. Let the Pacing call back, or fail with the number of the chunk that was rejected.
  *
+ * append() first prepares a chunk, which runs the schema and the application's functions, and then stores it. Only storing
+ * is repeated after a wait, because a second run of that code could give another result. See `storeWaiting`.
+ *
  * Subclasses differ in when they learn a chunk's indexes: at once, or from the owner of a shared log.
  */
 export abstract class Appender<In, Result> {
@@ -66,6 +70,8 @@ export abstract class Appender<In, Result> {
   protected readonly uniqueBy: Repeats | undefined
   /** Number of chunks handled so far. */
   protected chunks = 0
+  /** Set while the next chunk is prepared but not stored. It then takes the place of append(). */
+  protected storeWaiting: (() => boolean) | undefined
   readonly #log: AppenderLog<In, Result>
   readonly #options: Pick<StreamInputOptions, 'input' | 'key'>
   readonly #splitter: LineSplitter | undefined
@@ -86,7 +92,7 @@ export abstract class Appender<In, Result> {
     const { input = 'data', key, producer, rotateBy } = options
     this.call = call
     this.pacing = call === 'appendTo()' ? new WithoutBackpressure() : new WithBackpressure(log)
-    this.rotateBy = rotateBy && new RotateBy(rotateBy)
+    this.rotateBy = rotateBy && checkedRotateBy(rotateBy)
     this.#log = log
     this.#options = { input, key }
     this.#producerId = producer?.id
@@ -197,6 +203,7 @@ export abstract class Appender<In, Result> {
 
   /** Implements `_destroy`. A line that is held back is appended first, because any other line would have been. */
   destroy(error: Error | null, callback: Callback): void {
+    this.storeWaiting = undefined
     const held = this.#firstLine?.take()
     if (held === undefined || this.#firstLine!.wasPassedOn) this.stop(error, callback)
     else this.#appendLastLine(held.line, () => this.stop(error, callback))
@@ -206,7 +213,7 @@ export abstract class Appender<In, Result> {
   #appendLastLine(item: Item, then: () => void): void {
     let loading: Promise<void> | undefined
     try {
-      if (!this.append(item.chunk, item.line)) loading = (this.uniqueBy ?? this.producers).load()
+      if (!this.#appendOrResume(item.chunk, item.line)) loading = (this.uniqueBy ?? this.producers).load()
     } catch {
       // The stream reports why it was destroyed, and its totals show that it has stored nothing.
     }
@@ -305,9 +312,15 @@ export abstract class Appender<In, Result> {
 
   /** Returns false if the log cannot accept the chunk yet, or if the chunk's producer must be loaded first. */
   #tryAppend(chunk: unknown, line: number | undefined): boolean {
-    if (!this.pacing.hasRoom || !this.append(chunk, line)) return false
+    if (!this.pacing.hasRoom || !this.#appendOrResume(chunk, line)) return false
     this.chunks++
     return true
+  }
+
+  #appendOrResume(chunk: unknown, line: number | undefined): boolean {
+    const { storeWaiting } = this
+    this.storeWaiting = undefined
+    return storeWaiting === undefined ? this.append(chunk, line) : storeWaiting()
   }
 
   /** A version conflict is reported only once the competing entry is committed. */
@@ -319,31 +332,38 @@ export abstract class Appender<In, Result> {
 
   // ---- One chunk
 
-  /** Returns false if the chunk's producer must be loaded first. */
+  /** Returns false, and sets `storeWaiting`, if the chunk's producer or stored copy must be loaded first. */
   protected abstract append(chunk: unknown, line: number | undefined): boolean
 
   /** Called after each append() of a line. Returns how many of the lines from `first` on it has appended too. */
   protected appendFollowing: ((lines: readonly Item[], first: number) => number) | undefined
 
-  /** The general route, which works with all options. Returns undefined if the chunk was skipped. */
-  protected appendBatch(chunk: unknown): Result | 'unloaded' | undefined {
-    if ((this.#onInvalid ?? this.rotateBy) === undefined) return this.producers.append(chunk, this.#toBatch(chunk))
-    // The chunk comes again after the load, and must not be judged twice.
-    if (this.producers.mustLoadOwn()) return 'unloaded'
+  /** The general route, which works with all options but `uniqueBy`. */
+  protected appendBatch(chunk: unknown): boolean {
+    if ((this.#onInvalid ?? this.rotateBy) === undefined) return this.storeBatch(chunk, this.#toBatch(chunk))
 
     // Only these steps judge the record. An error of a producer, such as a sequence out of order, fails the stream.
     let batch: BatchChunk<In>
-    let encoded: EntryInput<Uint8Array>[]
+    let encoded: Encoded
     try {
       batch = this.#toBatch(chunk)
       encoded = this.#encodeStorable(batch)
     } catch (error) {
       this.divert(error, chunk)
-      return undefined
+      return true
     }
     // A `rotateBy` that keeps state must see the same records in each run, also those that the producer skips.
-    return this.producers.append(chunk, batch, encoded, this.rotateBy?.valueFor(chunk))
+    return this.storeBatch(chunk, batch, encoded, this.rotateBy?.(chunk))
   }
+
+  protected storeBatch(chunk: unknown, batch: BatchChunk<In>, encoded?: Encoded, rotation?: RotationValue): boolean {
+    const result = this.producers.append(chunk, batch, encoded, rotation)
+    if (result === 'unloaded') this.storeWaiting = this.storeBatch.bind(this, chunk, batch, encoded, rotation)
+    else if (result !== undefined) this.batchAppended?.(result)
+    return result !== 'unloaded'
+  }
+
+  protected batchAppended?(result: Result): void
 
   /** Passes a chunk that was not appended to `onInvalid`. Throws `thrown` if that does not apply. */
   protected divert(thrown: unknown, chunk: unknown): void {
@@ -362,7 +382,7 @@ export abstract class Appender<In, Result> {
   }
 
   /** Encodes a batch, and throws if the log cannot store it. */
-  #encodeStorable({ entries, producer }: BatchChunk<In>): EntryInput<Uint8Array>[] {
+  #encodeStorable({ entries, producer }: BatchChunk<In>): Encoded {
     const size = new BatchSize(this.#log.writer.builder)
     const encoded = entries.map(entry => ({
       ...entry,

@@ -1,7 +1,8 @@
-import { encodeData } from '../../codec/encodings/encoding.js'
+import { acquireScratch, encodeData, releaseScratch } from '../../codec/encodings/encoding.js'
 import { VerbatimLine } from '../../codec/encodings/verbatim.js'
 import type { NumberedChunk } from '../../common/backend/admission.js'
 import type { Log, LogBackend } from '../../common/backend/log.js'
+import type { WalError } from '../../common/errors.js'
 import type { AppendSeries, OnAccept, OnAppend } from '../../common/internals.js'
 import type { EntryInput } from '../../common/types/entries.js'
 import type { IndexRange } from '../../common/types/reports.js'
@@ -9,10 +10,9 @@ import type { StreamInputOptions } from '../../common/types/write-streams.js'
 import { keepAliveUntil } from '../../util/keep-alive.js'
 import { nextTurn } from '../../util/timers.js'
 import { toEntry } from '../input/input.js'
-import { recordError } from '../input/record-error.js'
 import { alwaysFittingBytes } from '../input/unstorable.js'
 import { type Callback, settle, waitForSettled } from '../node/lifecycle.js'
-import { type Outcome, UniqueBy } from '../unique/unique-by.js'
+import { type Prepared, UniqueBy, withOwnPayload } from '../unique/unique-by.js'
 import { Appender, type Item, type StreamCall, withNumber } from './appender.js'
 import { CommitTracker } from './commit-tracker.js'
 
@@ -33,20 +33,18 @@ export class StreamAppender<In> extends Appender<In, IndexRange> {
   protected endsWithEmptyBatch = false
   readonly #log: Log<unknown, In>
   readonly #entryOptions: { key: string } | undefined
-  readonly #options: Pick<StreamInputOptions, 'input' | 'onInvalid' | 'newestBy'>
+  readonly #onInvalid: ((error: WalError, chunk: never) => void) | undefined
   #lastIndex = 0
   #stopWatchingSpace: (() => void) | undefined
   /** The longest line that a run takes. Only the general route checks the size of a record before `rotateBy` gets it. */
   #maxLineBytes: number | undefined
-  /** What user code threw for the line that ended a run. It must not run again, because it could then accept the line. */
-  #nextLineFailure: { error: unknown } | undefined
 
   constructor(call: StreamCall, log: Log<unknown, In>, options: StreamInputOptions) {
     super(call, log, options)
     this.commits = new CommitTracker(log, call === 'writable()')
     this.#log = log
     this.#entryOptions = options.key === undefined ? undefined : { key: options.key }
-    this.#options = { input: options.input, onInvalid: options.onInvalid, newestBy: options.newestBy }
+    this.#onInvalid = options.onInvalid
     if (options.uniqueBy !== undefined)
       this.uniqueBy = new UniqueBy(call, log as LogBackend<unknown, never>, options, this.rotateBy)
 
@@ -65,8 +63,8 @@ export class StreamAppender<In> extends Appender<In, IndexRange> {
     }
     const isNumbered = producer !== undefined && producer.sequence === undefined
     if (isNumbered && input === 'lines' && key === undefined && this.call === 'writable()')
-      return { append: this.#appendNumberedLine, appendFollowing: this.#appendRun }
-    return { append: this.#appendGeneral }
+      return { append: this.appendBatch, appendFollowing: this.#appendRun }
+    return { append: this.appendBatch }
   }
 
   /** A rejected accept() has no effect, so the chunk needs no check in advance. */
@@ -90,64 +88,68 @@ export class StreamAppender<In> extends Appender<In, IndexRange> {
   }
 
   #appendUnique(chunk: unknown, line: number | undefined): boolean {
-    let entry: EntryInput<unknown> | undefined
+    acquireScratch()
     try {
-      if (this.#options.input === 'entry')
-        entry = toEntry(this.call, chunk as EntryInput<In>, undefined, this.#options.newestBy !== undefined)
-    } catch (error) {
-      return this.conclude(recordError(error), chunk, line, this.chunks + 1)
+      return this.appendRecord(this.uniqueBy!.prepare(chunk), chunk, line)
+    } finally {
+      releaseScratch()
     }
-    return this.appendRecord(chunk, entry, line)
   }
 
-  protected appendRecord(chunk: unknown, entry: EntryInput<unknown> | undefined, line: number | undefined): boolean {
-    return this.conclude(this.uniqueBy!.append(chunk, entry), chunk, line, this.chunks + 1)
+  protected appendRecord(record: Prepared, chunk: unknown, line: number | undefined): boolean {
+    if (this.storeRecord(record, chunk, line, this.chunks + 1)) return true
+    this.storeWaiting = this.appendRecord.bind(this, withOwnPayload(record), chunk, line)
+    return false
   }
 
   /** Returns false if the record must wait. Throws its refusal, unless the stream has `onInvalid`. */
-  protected conclude(outcome: Outcome, chunk: unknown, line: number | undefined, number: number): boolean {
+  protected storeRecord(record: Prepared, chunk: unknown, line: number | undefined, number: number): boolean {
+    const outcome = 'payload' in record ? this.uniqueBy!.store(record) : record
     if (typeof outcome === 'string') return outcome === 'repeat'
-    const onInvalid = this.#options.onInvalid as ((error: Error, chunk: unknown) => void) | undefined
+    const onInvalid = this.#onInvalid as ((error: Error, chunk: unknown) => void) | undefined
     if (typeof outcome === 'number') this.#appended(outcome, outcome)
     else if (onInvalid === undefined) throw outcome
     else onInvalid(withNumber(outcome, number, line), line === undefined ? chunk : bytesOfLine(chunk))
     return true
   }
 
-  #appendGeneral(chunk: unknown): boolean {
-    const range = this.appendBatch(chunk)
-    if (range === 'unloaded') return false
-    if (range === undefined) return true
-    this.endsWithEmptyBatch = range.count === 0
-    if (range.count > 0) this.#appended(range.firstIndex, range.lastIndex)
-    return true
+  protected override batchAppended({ count, firstIndex, lastIndex }: IndexRange): void {
+    this.endsWithEmptyBatch = count === 0
+    if (count > 0) this.#appended(firstIndex, lastIndex)
   }
 
-  /** The first line of a run takes the general route, which checks the producer. */
-  #appendNumberedLine(line: unknown): boolean {
-    if (this.#nextLineFailure !== undefined) throw this.#nextLineFailure.error
-    return this.#appendGeneral(line)
-  }
-
-  /** The lines that follow it skip those checks. The run ends before a line that is invalid or must wait. */
+  /**
+   * The general route has appended the line before `first`, and has checked its producer. The following lines skip that
+   * check, up to the first one that is invalid, too long, or finds the log without room.
+   */
   #appendRun(lines: readonly Item[], first: number): number {
-    const count = this.producers.appendFollowing(offset => this.#checkLine(lines[first + offset]?.chunk))
+    let last: NumberedChunk | undefined
+    let prepared = 0
+    const count = this.producers.appendFollowing(() => (last = this.#prepareLine(lines[first + prepared++]?.chunk)))
     if (count > 0) this.#appended(this.#lastIndex + 1, this.#lastIndex + count)
+    if (last === undefined || prepared === count) return count
+
+    // The log has not taken the last prepared line, for example because `rotateBy` has appended an entry itself.
+    const { payload, rotationValue } = last
+    const { chunk } = lines[first + count]!
+    const batch = { entries: [{ data: chunk as In }] }
+    this.storeWaiting = this.storeBatch.bind(this, chunk, batch, [{ data: payload }], rotationValue)
     return count
   }
 
   /** Runs the schema and `rotateBy`. Returns undefined to end the run. */
-  #checkLine(line: unknown): NumberedChunk | undefined {
+  #prepareLine(line: unknown): NumberedChunk | undefined {
     this.#maxLineBytes ??= alwaysFittingBytes(this.#log.writer.builder.sizeLimits)
     if (!(line instanceof VerbatimLine) || line.bytes.length > this.#maxLineBytes) return undefined
     try {
       const payload = encodeData(this.#log.encoding, line as never)
       if (payload.length > this.#maxLineBytes) return undefined
-      const rotationValue = this.rotateBy?.valueFor(line)
+      const rotationValue = this.rotateBy?.(line)
       // If they have destroyed the stream, another one may have leased the producer's id.
       return this.pacing.cancellation === undefined ? { payload, input: line.bytes, rotationValue } : undefined
     } catch (error) {
-      this.#nextLineFailure = { error }
+      // With `onInvalid`, the splitter has already checked the line, so this fails the stream.
+      this.storeWaiting = rethrow.bind(undefined, error)
       return undefined
     }
   }
@@ -216,6 +218,10 @@ export class StreamAppender<In> extends Appender<In, IndexRange> {
   }
 }
 
+function rethrow(error: unknown): never {
+  throw error
+}
+
 function bytesOfLine(line: unknown): Buffer {
   if (line instanceof VerbatimLine) return Buffer.from(line.bytes)
   return Buffer.isBuffer(line) ? line : Buffer.from(typeof line === 'string' ? line : JSON.stringify(line))
@@ -229,14 +235,13 @@ class SeriesAppender extends StreamAppender<never> {
   #lastDeferred: Promise<void> | undefined
 
   /** An Observable cannot wait for a file descriptor, so a record that needs one waits in memory, as do those behind it. */
-  protected override appendRecord(chunk: unknown, entry: EntryInput<unknown> | undefined, line: number | undefined) {
-    if (this.#lastDeferred === undefined && super.appendRecord(chunk, entry, line)) return true
-    const uniqueBy = this.uniqueBy!
-    const store = uniqueBy.defer(chunk, entry)
+  protected override appendRecord(record: Prepared, chunk: unknown, line: number | undefined): boolean {
     const number = this.chunks + 1
+    if (this.#lastDeferred === undefined && this.storeRecord(record, chunk, line, number)) return true
+    const deferred = withOwnPayload(record)
     const handled = (this.#lastDeferred ?? Promise.resolve()).then(async () => {
       try {
-        while (!this.conclude(store(), chunk, line, number)) await keepAliveUntil(uniqueBy.load()!)
+        while (!this.storeRecord(deferred, chunk, line, number)) await keepAliveUntil(this.uniqueBy!.load()!)
       } catch (error) {
         throw withNumber(error, number, line)
       }
