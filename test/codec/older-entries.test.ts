@@ -1,4 +1,5 @@
 import { randomUUID } from 'node:crypto'
+import { pipeline } from 'node:stream/promises'
 import { type } from 'arktype'
 import { expect, test } from 'vitest'
 import { z } from 'zod'
@@ -106,4 +107,22 @@ test('copyWal() validates and resumes by what is stored after the source has gai
   expect((await copy.replay().toArray()).map(({ data }) => data)).toEqual([{}, FEE])
   await using strict = await open('/strict', O({ fee: n }))
   await expect(copyWal(wal, strict)).rejects.toMatchObject({ code: 'WAL_INVALID_ENTRY' })
+})
+
+test.each<[string, z.ZodType, unknown]>([
+  ['checks', n, 7],
+  ['converts', z.string().transform(Number), '7'],
+])('uniqueBy recognizes a repeat after a schema that %s has gained a default', async (_, size, given) => {
+  const fileSystem = new SimulatedFileSystem()
+  async function store(options: object, row: object): Promise<number> {
+    await using wal = await openWal('/log', { encoding: json<object>(options), fileSystem })
+    await pipeline([{ size: given, ...row }], wal.writable({ uniqueBy: () => 'id' }))
+    return wal.lastIndex
+  }
+  const schema = O({ size, fee })
+  await store({ schema: O({ size }) }, {})
+  expect([await store({ schema }, {}), await store({ schema }, FEE)]).toEqual([1, 1])
+  await expect(store({ schema }, { fee: 1 })).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
+  const upcast = (stored: object) => ({ fee: 1, ...stored })
+  await expect(store({ schema, upcast }, FEE)).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
 })
