@@ -12,6 +12,7 @@ import type { Wal, WalOptions } from '../../../src/index.js'
 import { type Clock, systemClock } from '../../../src/util/clock.js'
 import { openLog } from '../../helpers/open-log.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
+import { IS_RELEASE } from '../../helpers/tier.js'
 
 const BATCHES = 100
 const BATCH_ENTRIES = 250
@@ -138,8 +139,11 @@ const combinations = Object.keys(ORIGINS).flatMap(origin =>
   ),
 )
 
+/** Shares no factor with the size of any dimension, so the sample has every value of each. */
+const STRIDE = IS_RELEASE ? 1 : 7
+
 describe('opening a log that is within its limits changes no entry', () => {
-  it.each(combinations)(
+  it.each(combinations.filter((_, index) => index % STRIDE === 0))(
     'after $origin, with $limit, compression $compression and $keyCount keys',
     async ({ origin, limit, compression, keyCount }) => {
       const root = tempDirectory('retention')
