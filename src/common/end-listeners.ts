@@ -14,10 +14,6 @@ export class EndListeners {
     this.#failure = failure
   }
 
-  get size(): number {
-    return this.#listeners.size
-  }
-
   /** Returns a function that unsubscribes. */
   add(listener: Listener): () => void {
     if (!this.#isOver) return this.#listeners.add(listener)

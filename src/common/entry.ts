@@ -4,6 +4,7 @@
  * `EntryOptions` or `Entry` does not compile until it is handled here.
  */
 
+import { isPlainObject } from '../util/plain-object.js'
 import { assertMayFit } from './entry-limit.js'
 import { isErased, markErased } from './erased.js'
 import { WalError } from './errors.js'
@@ -266,7 +267,8 @@ function checkedHeaders(headers: Readonly<Record<string, string>> | undefined): 
 }
 
 function headerNames(headers: object): string[] {
-  if (isPlain(headers)) return Object.keys(headers)
+  // JSON would silently drop symbol keys.
+  if (isPlainObject(headers) && Object.getOwnPropertySymbols(headers).length === 0) return Object.keys(headers)
   throw wrongType(`Headers must be a plain object of strings, got ${show(headers)}`)
 }
 
@@ -278,15 +280,6 @@ export function copyOfHeaders(text: Buffer | undefined): Record<string, string> 
 /** Stored size of the result of `encodeHeaders`. */
 function headersBytes(text: Buffer | undefined): number {
   return text === undefined ? 0 : HEADERS_PREFIX_BYTES + text.length
-}
-
-/** Also accepts plain objects from another realm (vm, Jest). */
-function isPlain(value: unknown): boolean {
-  if (typeof value !== 'object' || value === null) return false
-  const prototype: unknown = Object.getPrototypeOf(value)
-  if (prototype !== null && Object.getPrototypeOf(prototype) !== null) return false
-  // JSON would silently drop symbol keys.
-  return Object.getOwnPropertySymbols(value).length === 0
 }
 
 /** Use the result, because a getter could return a different value after validation. */

@@ -9,12 +9,9 @@ export async function run([shell]: [string], _options: object, context: Context 
   await print(chosen === 'fish' ? fishScript(commands) : bashScript(commands, chosen), context)
 }
 
-function optionNames(command: Command): string[] {
-  return command.options.flatMap(({ short, long }) => [short, long]).filter(name => name !== undefined)
-}
-
 function completionWords(command: Command): string {
-  return [...optionNames(command), ...command.commands.map(each => each.name())].join(' ')
+  const options = command.options.flatMap(({ short, long }) => [short, long]).filter(name => name !== undefined)
+  return [...options, ...command.commands.map(each => each.name())].join(' ')
 }
 
 /** zsh reuses the bash function through bashcompinit. */

@@ -2,7 +2,7 @@
 import { readdir, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { DEFAULT_RESERVE_BYTES } from '../../common/options.js'
-import { isMissing } from '../../file-system/errno.js'
+import { ignoreMissing } from '../../file-system/errno.js'
 import { nodeFileSystem } from '../../file-system/node.js'
 import { classifyNames, RESERVE_NAMES } from '../../segments/model/name.js'
 import { KEPT_SNAPSHOTS, listSnapshots, listViews } from '../../segments/snapshots/snapshot-folder.js'
@@ -43,14 +43,10 @@ async function snapshotGrowth(directory: string): Promise<number> {
 async function sizesOf(paths: readonly string[]): Promise<number[]> {
   const sizes: number[] = []
   for (const path of paths) {
-    try {
-      // A file takes whole blocks. Counting less would fail a volume that had passed, once its log has filled.
-      const { size, blocks } = await stat(path)
-      sizes.push(Math.max(size, blocks * STAT_BLOCK_BYTES))
-    } catch (error) {
-      // A running writer can delete a file after the listing.
-      if (!isMissing(error)) throw error
-    }
+    // A running writer can delete a file after the listing.
+    const stats = await stat(path).catch(ignoreMissing)
+    // A file takes whole blocks. Counting less would fail a volume that had passed, once its log has filled.
+    if (stats !== undefined) sizes.push(Math.max(stats.size, stats.blocks * STAT_BLOCK_BYTES))
   }
   return sizes
 }

@@ -1,6 +1,7 @@
 import type { CursorOptions, LogCursor } from '../../common/backend/cursor.js'
 import type { LogReader } from '../../common/backend/log.js'
-import { WalError } from '../../common/errors.js'
+import type { WalError } from '../../common/errors.js'
+import { isLostBefore } from '../../common/position.js'
 import type { Entry } from '../../common/types/entries.js'
 import type { Chunk } from '../../common/types/reading.js'
 import { asChunk } from './as-chunk.js'
@@ -89,7 +90,7 @@ export class ReverseCursor<T> extends BaseCursor<T> {
       // If erased entries leave the page short, it can have to cross any number of them.
       this.#wanted = Infinity
     } catch (error) {
-      const hasStartMoved = first < this.range.lowestIndex && isRemoved(error)
+      const hasStartMoved = first < this.range.lowestIndex && isLostBefore(error)
       if (generation !== this.generation || hasStartMoved) return
       const { code } = error as WalError
       if (first === last || code === 'WAL_CLOSED') throw error
@@ -154,8 +155,4 @@ function startingAt<T>(firstIndex: number, chunk: Chunk<T>): Chunk<T> {
   if (chunk.firstIndex >= firstIndex) return chunk
   const entries = chunk.filter(({ index }) => index >= firstIndex)
   return asChunk(entries, firstIndex, chunk.lastIndex)
-}
-
-function isRemoved(error: unknown): boolean {
-  return error instanceof WalError && error.code === 'WAL_TRUNCATED' && error.lost === 'before'
 }

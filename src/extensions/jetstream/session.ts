@@ -303,8 +303,8 @@ export class Session {
   }
 
   /** Like streamInfo(), but resolves with undefined if, and only if, the server says that the stream does not exist. */
-  findStream(stream: string): Promise<StreamInfo | undefined> {
-    return this.streamInfo(stream).catch(error => {
+  findStream(stream: string, subjectFilter?: string): Promise<StreamInfo | undefined> {
+    return this.streamInfo(stream, subjectFilter).catch(error => {
       if (serverCode(error) !== STREAM_NOT_FOUND) throw error
       return undefined
     })

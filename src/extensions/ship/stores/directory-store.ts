@@ -1,7 +1,7 @@
 import { randomBytes } from 'node:crypto'
 import { dirname, resolve } from 'node:path'
 import { checkArgument, rules } from '../../../common/validate.js'
-import { ignoreMissing, isMissing, isNoSpace } from '../../../file-system/errno.js'
+import { ignoreExisting, ignoreMissing, isMissing, isNoSpace } from '../../../file-system/errno.js'
 import { nodeFileSystem as fs } from '../../../file-system/node.js'
 import { removeIfExists } from '../../../file-system/remove-file.js'
 import { renameNoReplace } from '../../../file-system/rename-no-replace.js'
@@ -144,9 +144,7 @@ class DirectoryStore implements ArchiveStore {
     await this.#assertMounted()
     if (path !== this.name) {
       await this.#makeDirectory(dirname(path))
-      await fs.createDirectory(path).catch(error => {
-        if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error
-      })
+      await fs.createDirectory(path).catch(ignoreExisting)
     }
     await syncParentDirectory(fs, path)
     this.#knownDirectories.add(path)
