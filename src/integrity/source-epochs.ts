@@ -4,6 +4,7 @@ import { survivingIndex } from '../common/position.js'
 import { mergeEpochs } from '../segments/model/epoch.js'
 import { readEpochs } from '../segments/reading/epoch-records.js'
 import { maximum } from '../util/arrays.js'
+import { tryGet } from '../util/try-get.js'
 import type { LogExamination } from './examine.js'
 import type { RepairPlan } from './repair-plan.js'
 import type { SegmentResult } from './verify-segment.js'
@@ -23,11 +24,7 @@ function readSegmentEpochs(
   { target: { path, header }, audit }: SegmentResult,
 ): Epoch[] {
   const { endOffset: offset, epochOffset } = audit
-  try {
-    return readEpochs(fs, format, [{ path, header, end: { offset, epochOffset } }])
-  } catch {
-    return []
-  }
+  return tryGet(() => readEpochs(fs, format, [{ path, header, end: { offset, epochOffset } }])) ?? []
 }
 
 /**

@@ -6,6 +6,7 @@ import { platformRules } from '../../file-system/platform.js'
 import { builtin } from '../../util/builtins.js'
 import { systemClock } from '../../util/clock.js'
 import { nextTurn, sleep, TIME_SLICE_MS } from '../../util/timers.js'
+import { tryGet } from '../../util/try-get.js'
 import { type Database, firstRow, fromDriver, inTransaction } from './sqlite-driver.js'
 
 type PragmaColumn = 'synchronous' | 'journal_mode' | 'file' | 'busy' | 'timeout' | 'busy_timeout' | 'secure_delete'
@@ -372,9 +373,5 @@ export class SqliteFile {
 
 /** Infinity if the file system does not tell. */
 function freeBytes(path: string): number {
-  try {
-    return freeBytesOf(builtin('fs').statfsSync(path)) ?? Infinity
-  } catch {
-    return Infinity
-  }
+  return tryGet(() => freeBytesOf(builtin('fs').statfsSync(path))) ?? Infinity
 }

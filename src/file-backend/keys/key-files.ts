@@ -6,12 +6,13 @@ import type { File, FileSystem } from '../../common/backend/file-system.js'
 import type { Logger } from '../../common/types/opening.js'
 import { isMissing } from '../../file-system/errno.js'
 import { removeFile } from '../../file-system/remove-file.js'
-import { readFullySync, writeFully } from '../../file-system/transfer.js'
+import { readFullySync, withClosingSync, writeFully } from '../../file-system/transfer.js'
 import { writeCache } from '../../segments/catalog/cache-file.js'
 import { erasingMarkerName, keyFilterName, keyTableName, NEW_KEY_TABLE_NAME } from '../../segments/model/name.js'
 import { hasFileOf, type Segment } from '../../segments/model/segment.js'
 import type { SegmentStore } from '../../segments/writing/segment-store.js'
 import { nextTurn, setImmediate } from '../../util/timers.js'
+import { tryGet } from '../../util/try-get.js'
 import type { Slot } from './key-slot.js'
 
 const MAX_OPEN_TABLES = 32
@@ -70,17 +71,10 @@ export class KeyFiles {
   }
 
   readFilter({ segment }: Slot): MergedFilter | undefined {
-    try {
-      const file = this.#config.fs.openSync(keyFilterName(segment.path))
-      try {
-        return MergedFilter.decode((target, length, offset) => readFullySync(file, target, length, offset))
-      } finally {
-        file.closeSync()
-      }
-    } catch {
-      // Lookups ask the filters below it.
-      return undefined
-    }
+    const decode = (file: File) =>
+      MergedFilter.decode((target, length, offset) => readFullySync(file, target, length, offset))
+    // If it cannot be read, lookups ask the filters below it.
+    return tryGet(() => withClosingSync(this.#config.fs.openSync(keyFilterName(segment.path)), decode))
   }
 
   #openFile(slot: Slot): File {

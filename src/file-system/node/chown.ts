@@ -1,5 +1,6 @@
 import type { FileAccess } from '../../common/backend/file-system.js'
 import { builtin } from '../../util/builtins.js'
+import { tryGet } from '../../util/try-get.js'
 
 const nodeFs = builtin('fs')
 
@@ -19,9 +20,5 @@ export function ignoreUnsupported(error: NodeJS.ErrnoException): void {
 
 /** Undefined on Windows, and on Deno without --allow-sys. */
 export function effectiveUid(): number | undefined {
-  try {
-    return process.geteuid?.()
-  } catch {
-    return undefined
-  }
+  return tryGet(() => process.geteuid?.())
 }

@@ -1,15 +1,12 @@
 import { hostname } from 'node:os'
 import { builtin } from '../../util/builtins.js'
+import { tryGet } from '../../util/try-get.js'
 
 const nodeFs = builtin('fs')
 
 /** The host name, or a placeholder in runtimes that deny access to it. */
 export function hostName(): string {
-  try {
-    return hostname()
-  } catch {
-    return 'an unnamed host'
-  }
+  return tryGet(hostname) ?? 'an unnamed host'
 }
 
 let thisBoot: string | undefined
@@ -24,7 +21,7 @@ export function bootId(): string | undefined {
 
 /** Identifies the PID namespace of this process. Linux only. */
 export function pidNamespace(): string | undefined {
-  thisNamespace ??= tryRead(() => nodeFs.readlinkSync('/proc/self/ns/pid'))
+  thisNamespace ??= tryGet(() => nodeFs.readlinkSync('/proc/self/ns/pid'))
   return thisNamespace
 }
 
@@ -50,15 +47,7 @@ export function isAlive(pid: number): boolean {
   }
 }
 
+/** Undefined if this is not Linux, there is no such process, or permission is denied. */
 function readText(path: string): string | undefined {
-  return tryRead(() => nodeFs.readFileSync(path, 'utf8'))
-}
-
-function tryRead(read: () => string): string | undefined {
-  try {
-    return read()
-  } catch {
-    // Not Linux, no such process, or no permission.
-    return undefined
-  }
+  return tryGet(() => nodeFs.readFileSync(path, 'utf8'))
 }

@@ -15,7 +15,8 @@ import {
 } from '../../codec/metadata/segment-index.js'
 import type { FileSystem } from '../../common/backend/file-system.js'
 import { sizes } from '../../common/tuning.js'
-import { writeFully } from '../../file-system/transfer.js'
+import { withClosingSync, writeFully } from '../../file-system/transfer.js'
+import { tryGet } from '../../util/try-get.js'
 import { indexName, NEW_INDEX_NAME } from '../model/name.js'
 import type { Segment } from '../model/segment.js'
 import { runWalk, runWalkSync, type Walk } from '../reading/window.js'
@@ -78,16 +79,7 @@ export async function readIndex<T>(fs: FileSystem, segment: Segment, read: Secti
 }
 
 export function readIndexSync<T>(fs: FileSystem, segment: Segment, read: SectionReader<T>): T | undefined {
-  try {
-    const file = fs.openSync(indexName(segment.path))
-    try {
-      return runWalkSync(file, read(segment))
-    } finally {
-      file.closeSync()
-    }
-  } catch {
-    return undefined
-  }
+  return tryGet(() => withClosingSync(fs.openSync(indexName(segment.path)), file => runWalkSync(file, read(segment))))
 }
 
 /** The offsets are only hints: readers check their bounds and verify each entry's checksum. */

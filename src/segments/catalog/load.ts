@@ -13,7 +13,7 @@ import type { File, FileSystem } from '../../common/backend/file-system.js'
 import { MOVE_BACK, REPAIR_ADVICE } from '../../common/corruption.js'
 import { WalError } from '../../common/errors.js'
 import { withIoErrors } from '../../file-system/io-error.js'
-import { readFullySync } from '../../file-system/transfer.js'
+import { readFullySync, withClosingSync } from '../../file-system/transfer.js'
 import { type SlotContent, TwoSlotFile } from '../../file-system/two-slot-file.js'
 import { nextTurn } from '../../util/timers.js'
 import { type Catalog, classifyNames, MANIFEST_NAME, WATERMARK_NAME } from '../model/name.js'
@@ -104,12 +104,9 @@ type FileFacts = Omit<SegmentFile, 'id' | 'firstIndex'>
 
 /** Reads the header and the size of a segment. */
 export function readSegmentFile(fs: FileSystem, path: string, format: Format): FileFacts {
-  const stored = fs.openSync(path)
-  try {
+  return withClosingSync(fs.openSync(path), stored => {
     return describeFile(stored, path, format, readStart(stored, Buffer.alloc(format.headerBytes)))
-  } finally {
-    stored.closeSync()
-  }
+  })
 }
 
 /**
@@ -117,8 +114,7 @@ export function readSegmentFile(fs: FileSystem, path: string, format: Format): F
  * elsewhere in it cannot keep the log from opening. Its `fileBytes` are then unknown. `buffer` is scratch space.
  */
 export function readSegmentStart(fs: FileSystem, path: string, format: Format, buffer: Buffer): FileFacts {
-  const stored = fs.openSync(path)
-  try {
+  return withClosingSync(fs.openSync(path), stored => {
     const start = readStart(stored, buffer)
     const inflated = startsCompressed(start) ? inflateStart(start).subarray(0, format.headerBytes) : undefined
     const found = inflated && format.decodeHeader(inflated)
@@ -126,9 +122,7 @@ export function readSegmentStart(fs: FileSystem, path: string, format: Format, b
 
     const { header, contentStart } = found
     return { path, header, contentStart, fileBytes: Infinity, compressedBytes: stored.initialSize ?? stored.sizeSync() }
-  } finally {
-    stored.closeSync()
-  }
+  })
 }
 
 function describeFile(stored: File, path: string, format: Format, start: Buffer): FileFacts {

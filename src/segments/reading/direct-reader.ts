@@ -4,6 +4,7 @@ import type { File, FileSystem } from '../../common/backend/file-system.js'
 import { sizes } from '../../common/tuning.js'
 import { BLOCK_BYTES, toBlockEnd } from '../../file-system/block.js'
 import { withOverrides } from '../../util/overrides.js'
+import { tryGet } from '../../util/try-get.js'
 import { CompressedFile } from './compressed-file.js'
 import { decompressing, openSegment } from './open-segment.js'
 import { readWindow, type Walk, type WindowRequest } from './window.js'
@@ -106,11 +107,7 @@ export class ContentReader {
 
 /** Allocates aligned memory if possible. With unaligned memory, direct reads fail and fall back to the page cache. */
 function memoryFor(bytes: number): Memory {
-  try {
-    return viewMemory(alignedBuffer(bytes))
-  } catch {
-    return allocateMemory(bytes)
-  }
+  return tryGet(() => viewMemory(alignedBuffer(bytes))) ?? allocateMemory(bytes)
 }
 
 /** Opens a segment for slow reads with direct I/O. Used to reread data whose cached copy failed validation. */

@@ -4,7 +4,7 @@ import type { File, FileSystem } from '../../common/backend/file-system.js'
 import { REPAIR_ADVICE } from '../../common/corruption.js'
 import { WalError } from '../../common/errors.js'
 import { isMissing } from '../../file-system/errno.js'
-import { readFullySync } from '../../file-system/transfer.js'
+import { readFullySync, withClosingSync } from '../../file-system/transfer.js'
 import { pushAll } from '../../util/arrays.js'
 import type { Segment, SegmentEnd } from '../model/segment.js'
 import { openSegmentSync } from './open-segment.js'
@@ -43,11 +43,7 @@ function readEpochRecords(fs: FileSystem, format: Format, segment: SegmentRef): 
     if (isMissing(error)) return []
     throw error
   }
-  try {
-    return followEpochLinks(file, format, segment)
-  } finally {
-    file.closeSync()
-  }
+  return withClosingSync(file, () => followEpochLinks(file, format, segment))
 }
 
 function followEpochLinks(file: File, format: Format, { header, path, end }: SegmentRef): Epoch[] {
