@@ -162,8 +162,11 @@ type StoredTypes<In, Out> = [In] extends [Leaf]
     ? { [Key in keyof In]: StoredTypes<In[Key], (Out & Record<Key, unknown>)[Key]> }
     : Out | (Out extends Date ? string : never)
 
+/** What `newestBy` gets. The condition keeps every log assignable to `Wal<unknown, never>`. */
+type ReadData<In, Out> = Out & ([In] extends [never] ? never : unknown)
+
 /** The options whose functions receive one record of a stream. `Read` is that record as a reader gets it. */
-interface RecordOptions<Chunk, Read, Data = Read> {
+interface RecordOptions<Chunk, Read, Data = ReadData<Chunk, Read>> {
   producer?: StreamProducerOptions<Chunk> | undefined
   /**
    * Starts a segment whenever its result for a record changes. Not with `'batch'`.
@@ -197,7 +200,9 @@ interface RecordOptions<Chunk, Read, Data = Read> {
    * shared log, `retention.deleteConsumed` and `appendTo()` on JetStream refuse the option with `WAL_INVALID_OPTION`.
    * @see `docs/reference/semantics.md#unique-records`
    */
-  uniqueBy?: ((chunk: Chunk & StoredTypes<Chunk, Read>) => string | number | bigint | readonly IdPart[]) | undefined
+  uniqueBy?:
+    | ((chunk: NoInfer<Chunk & StoredTypes<Chunk, Read>>) => string | number | bigint | readonly IdPart[])
+    | undefined
   /**
    * Returns a record's revision or the time of its last change, so that `uniqueBy` stores corrections.
    *
@@ -235,7 +240,7 @@ interface RecordOptions<Chunk, Read, Data = Read> {
 export type StreamInputOptions<In = never, Out = In> = CommonStreamOptions &
   (
     | ({ input?: 'data' | undefined } & RecordOptions<In, Out> & InvalidChunkOptions<In>)
-    | ({ input: 'entry' } & RecordOptions<EntryInput<In> & Partial<EntryMetadata>, { data: Out }, Out> &
+    | ({ input: 'entry' } & RecordOptions<EntryInput<In> & Partial<EntryMetadata>, { data: Out }, ReadData<In, Out>> &
         InvalidChunkOptions<EntryInput<In>>)
     | ({
         input: 'batch'
