@@ -1,6 +1,5 @@
 /* Tells the values that a schema generates, such as an id or the time, from those that it takes or derives from a record. */
 
-import { systemClock } from '../../util/clock.js'
 import { aligned } from './aligned.js'
 import { waitForClock } from './conversion.js'
 import {
@@ -44,7 +43,7 @@ export function differOnlyInGenerated(
   const isAbsent = (path: Path) => valueAt(source, path) === undefined
   if (paths.some(path => !isAbsent(path) || valueAt(sent, path) === undefined)) return false
 
-  const now = systemClock.now()
+  const now = Date.now()
   const again = run(given)
   if (again === FAILED) return false
 
@@ -116,7 +115,7 @@ function convertedFields(source: unknown, sent: unknown): unknown[] {
  */
 export function mayBeFromClock(value: unknown): boolean {
   if (isContainer(value)) return Object.values(value).some(mayBeFromClock)
-  return isTimeOf(systemClock.now(), value) || (typeof value === 'string' && /^20[2-9]\d-\d\d\b/.test(value))
+  return isTimeOf(Date.now(), value) || (typeof value === 'string' && /^20[2-9]\d-\d\d\b/.test(value))
 }
 
 const SECOND_MS = 1000

@@ -1,5 +1,6 @@
 import { Session } from 'node:inspector/promises'
 import { expect, it } from 'vitest'
+import type { FileSystem } from '../../../src/common/backend/file-system.js'
 import { internalsOf } from '../../../src/common/internals.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import type { FileLog } from '../../../src/file-backend/file-log.js'
@@ -41,7 +42,7 @@ async function callsOfRotations(segments: number, options: LogOptions & { encodi
   }
   for (let i = 0; i < segments; i++) await addSegment()
 
-  const fileSystem = withOverrides(fs, { watch: () => () => {} })
+  const fileSystem = withOverrides<FileSystem>(fs, { watch: () => () => {} })
   const follower = await follow(directory, { fileSystem, encoding: text() }, new ManualClock())
   await track(follower.wal).version('absent')
   const rotate = async () => {
