@@ -83,14 +83,39 @@ test('destroy() aborts the signal of a waiting generator, and runs its cleanup',
 
 test('a generator that returns early ends the result, and closes the tail', async () => {
   await using wal = await openQuietLog()
-  async function* first(entries: AsyncIterable<Entry<string>>) {
-    for await (const { data } of entries) {
-      yield data
-      return
-    }
-  }
-  expect(await (wal.readable().compose(first) as Readable).toArray()).toEqual(['a'])
+  expect(await wal.readable().compose<Readable>(firstValue).toArray()).toMatchObject([{ data: 'a' }])
   expect(wal.stats().cursors).toBe(0)
+})
+
+async function* firstValue(values: AsyncIterable<unknown>): AsyncGenerator<unknown> {
+  for await (const value of values) return yield value
+}
+
+async function findFirst(values: AsyncIterable<unknown>) {
+  for await (const _ of values) return
+}
+
+test.each([
+  ['generator', () => [lines().compose(firstValue), new PassThrough({ objectMode: true })]],
+  ['sink', () => [lines().compose(findFirst as never)]],
+])('a composed %s that returns early fails the pipeline that feeds it', async (_, stagesOf) => {
+  const source = new PassThrough()
+  source.write('a\nb\n')
+  await expect(pipeline([source, ...stagesOf()] as PassThrough[])).rejects.toThrow()
+  expect(source.destroyed).toBe(true)
+})
+
+test('a generator that returns early fails the pipeline if transform() has not passed on all of its input', async () => {
+  await using wal = await openMemoryWal({ encoding: text() })
+  const composed = wal.transform().compose<PassThrough>(firstValue)
+  const piping = pipeline(Array(100).fill('a'), composed, new PassThrough({ objectMode: true }))
+  await expect(piping).rejects.toMatchObject({ name: 'AbortError' })
+})
+
+test('a sink that returns early closes the tail', async () => {
+  await using wal = await openQuietLog()
+  await expect(finished(wal.readable().compose(findFirst as never))).rejects.toMatchObject({ name: 'AbortError' })
+  await until(() => wal.stats().cursors === 0)
 })
 
 test.each(['transform()', 'lines()'])('compose() of %s fails with its sink', async call => {

@@ -4,6 +4,7 @@
  */
 import type { Duplex, Readable } from 'node:stream'
 import { abortable, onAbort } from '../../util/abort.js'
+import { bestEffort } from '../../util/promises.js'
 import { abortError, failPendingWrite } from './pipeline-failure.js'
 
 export type Operator = (this: Readable, ...args: unknown[]) => Readable
@@ -32,25 +33,29 @@ export function failOnAbort(source: Readable, signal: AbortSignal): void {
  */
 export function composeWith(streams: Composing): Operator {
   return function (stage, options) {
-    const duplex = typeof stage === 'function' ? interruptible(stage as Stage, streams) : stage
+    const destroyAfterOutput = () => (hasOutput ? stages.once('end', () => stages.destroy()) : stages.destroy())
+    const duplex: unknown =
+      typeof stage === 'function' ? interruptible(stage as Stage, streams, destroyAfterOutput) : stage
     const stages = streams.compose(this, duplex)
     const { _destroy: destroyStages, readable: hasOutput } = stages
+    const first = this as Duplex
     const last = Object(duplex).readable instanceof ReadableStream ? Object(duplex).readable : duplex
     const destroyAtOnce: Duplex['_destroy'] = (error, callback) => {
       failPendingWrite(stages)
       destroyStages.call(stages, error, () => undefined)
       last.destroy?.(error)
-      // Without an output that ends early, finished() would take a sink that is cut off for a success.
-      const isCutOff = !hasOutput && last.writableFinished === false && stages.listenerCount('error') > 0
-      callback(error ?? (isCutOff ? abortError(undefined) : null))
+      // finished() takes a close after end() for a success, even if a stage has not processed all of its input.
+      const isCutOff = hasOutput
+        ? stages.writableEnded && first.writableFinished === false
+        : last.writableFinished === false
+      callback(error ?? (isCutOff && stages.listenerCount('error') > 0 ? abortError(undefined) : null))
     }
     stages._destroy = destroyAtOnce
 
     // The original stops watching the last stage once that has all of its input, and its _final() ignores an error.
     streams.finished(last, error => error && stages.destroy(error))
     const waitForLast: Duplex['_final'] = callback => {
-      const input = this as Duplex
-      input.end()
+      first.end()
       streams.finished(last, callback)
     }
     stages._final = waitForLast
@@ -63,22 +68,31 @@ export function composeWith(streams: Composing): Operator {
   }
 }
 
-/** Returns a stream whose destroy() aborts the signal of `stage` and fails its read, so that its `finally` blocks run. */
-function interruptible(stage: Stage, streams: Composing): Duplex {
+/**
+ * Returns a stream whose destroy() aborts the signal of `stage` and fails its read, so that its `finally` blocks run.
+ * If `stage` returns before the end of its input, that stream never finishes, so this calls `onEarlyReturn`.
+ */
+function interruptible(stage: Stage, streams: Composing, onEarlyReturn: () => void): Duplex {
   const destroyed = new AbortController()
   const { signal } = destroyed
-  const duplex = streams.Duplex.from(input => stage(untilAborted(input[Symbol.asyncIterator](), signal), { signal }))
-  return callBefore(duplex, '_destroy', () => destroyed.abort())
-}
-
-async function* untilAborted(input: AsyncIterator<unknown>, signal: AbortSignal): AsyncGenerator<unknown> {
-  // While this waiter stays, those of the reads need not add and remove an event listener each.
-  onAbort(signal, () => undefined)
-  for (;;) {
-    const { value, done } = await abortable(input.next(), signal, abortError)
-    if (done) return
-    yield value
+  let hasReadAll = false
+  async function* untilAborted(input: AsyncIterator<unknown>): AsyncGenerator<unknown> {
+    // While this waiter stays, those of the reads need not add and remove an event listener each.
+    onAbort(signal, () => undefined)
+    while (!hasReadAll) {
+      const { value, done } = await abortable(input.next(), signal, abortError)
+      if (done) hasReadAll = true
+      else yield value
+    }
   }
+
+  const onReturn = () => hasReadAll || onEarlyReturn()
+  const duplex = streams.Duplex.from(input => {
+    const output = stage(untilAborted(input[Symbol.asyncIterator]()), { signal })
+    if (output instanceof Promise) void bestEffort(output.then(onReturn))
+    return output
+  })
+  return callBefore(duplex.once('end', onReturn), '_destroy', () => destroyed.abort())
 }
 
 export function callBefore<T extends object>(target: T, method: keyof T, before: () => void): T {
