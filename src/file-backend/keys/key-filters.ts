@@ -91,13 +91,9 @@ export class KeyFilters {
 
   /** Call this when the segments from position `from` on have changed. */
   update(slots: readonly Slot[], from = 0): void {
-    for (let i = from; i < slots.length; i++) {
-      const slot = slots[i]!
-      const { segment, merged } = slot
-      if (!segment.sealed) slot.merged = slot.ceiling = undefined
-      else if (merged === undefined && tierOf(segment) > 1) slot.merged = 'unloaded'
-      else if (typeof merged === 'object')
-        while ((slots[i - merged.before]?.segment.id ?? -1) < merged.firstId) merged.before--
+    for (const slot of slots.slice(from)) {
+      if (!slot.segment.sealed) slot.merged = slot.ceiling = undefined
+      else if (tierOf(slot.segment) > 1) slot.merged ??= 'unloaded'
     }
   }
 
@@ -124,7 +120,7 @@ export class KeyFilters {
   #adopt(slot: Slot, filter: MergedFilter): boolean {
     const parts = this.#slotsFrom(slot, filter.segmentCount)
     if (!filter.covers(parts.map(part => this.#host.files.tableOf(part)))) return false
-    slot.merged = { filter, before: parts.length - 1, firstId: parts.at(-1)!.segment.id }
+    slot.merged = { filter, before: parts.length - 1 }
     return true
   }
 

@@ -9,8 +9,8 @@ export interface Slot {
   segment: Segment
   stored: StoredKeyTable | undefined
   building: { memtable: KeyMemtable; scanner: EntryScanner; isSaving: boolean } | undefined
-  /** Covers this sealed segment and `before` of its predecessors, from `firstId` on. A sealed segment can only lose keys. */
-  merged: { filter: MergedFilter; before: number; firstId: number } | 'unloaded' | 'missing' | undefined
+  /** Covers this sealed segment and `before` of its predecessors, which may be deleted by now. A sealed segment can only lose keys. */
+  merged: { filter: MergedFilter; before: number } | 'unloaded' | 'missing' | undefined
   /** The highest key of this sealed segment and all earlier ones. A rising id is above it, and needs no filter. */
   ceiling: Buffer | undefined
   /** The size of the table file, if this process has written it. */
