@@ -2,9 +2,11 @@
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { describe, expect, test, vi } from 'vitest'
+import { internalsOf } from '../../../src/common/internals.js'
 import type { Wal } from '../../../src/common/types/log.js'
 import { DiskSwitch } from '../../../src/extensions/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
+import type { FileLog } from '../../../src/file-backend/file-log.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { openLog } from '../../helpers/open-log.js'
@@ -147,6 +149,20 @@ test('a sync() resolves if its commit is the one that fills the log', async () =
     await until(() => isSynced)
     expect(wal.durableIndex).toBeGreaterThanOrEqual(index)
   }
+})
+
+test('a log that fails while its queue is suspended rejects earlier and later calls, and closes', async () => {
+  const wal = await openLog(new SimulatedFileSystem(), { sync: 'never' })
+  const { writer } = internalsOf(wal)!.log as FileLog<string, string>
+  await wal.append('unsynced')
+  writer.writeAfter(new Promise(() => {}))
+  await turns()
+  const calls = () => [wal.waitForDurable(1), wal.sync(), wal.append('next'), wal.rotate(), wal.truncateBefore(2)]
+  const earlier = calls()
+  writer.failWhile('writing', new Error('EIO'))
+  await Promise.all([...earlier, ...calls()].map(call => walError(call, 'WAL_FAILED')))
+  await wal.close()
+  expect(wal.durableIndex).toBe(0)
 })
 
 describe('the shutdown of a full log', () => {
