@@ -141,6 +141,10 @@ describe('an id of several parts', () => {
     },
   )
 
+  it('may be a string with null that JSON.stringify() has not written', async () => {
+    expect(await importRows(await open(), [row('["FR", null]', 1, 1)])).toMatchObject({ committedEntries: 1 })
+  })
+
   it.each([
     [[undefined, 7]],
     [[Number.NaN]],
@@ -214,23 +218,44 @@ describe('newestBy with a schema that converts', () => {
     expect(runs).toBe(2 * runsForNew)
   })
 
-  it('takes a constant default as the revision', async () => {
-    const wal = await open(z.number().default(1))
-    await importRows(wal, [{ id: 'a', cents: 100 }, row('a', 2, 200), { id: 'a', cents: 100 }])
+  const today = () => Date.parse(new Date().toISOString().slice(0, 10))
+  const coerced = z.coerce.number()
+
+  it.each([1, today()])('takes the constant default %d as the revision', async constant => {
+    const wal = await open(z.number().default(constant))
+    await importRows(wal, [{ id: 'a', cents: 100 }, row('a', constant + 1, 200), { id: 'a', cents: 100 }])
     expect(totalOf(await wal.replay().toArray())).toBe(200)
   })
 
-  it.each([
-    ['the time', () => Date.now(), `${Date.now()}`],
-    ['the time, after a converted revision', () => Date.now(), '1e3'],
-    ['Unix seconds', () => Math.floor(Date.now() / 1000), '1e3'],
-    ['a random number', Math.random, '1'],
-  ])('refuses a revision that defaults to %s', async (_, generate, own) => {
-    const wal = await open(z.coerce.number().default(generate))
-    const importing = importRows(wal, [row('a', own, 1), { id: 'b', cents: 100 }], { onInvalid() {} })
-    await expect(importing).rejects.toThrow(TypeError)
-    expect(wal.lastIndex).toBe(1)
+  it("takes today's date from a schema that converts it, and refuses a later day", async () => {
+    const wal = await open(coerced.refine(time => time <= Date.now()))
+    expect(await importRows(wal, [row('a', `${today()}.0`, 100)])).toMatchObject({ committedEntries: 1 })
   })
+
+  it.each([
+    ['the time', coerced.default(Date.now), `${Date.now()}`],
+    ['the time, after a converted revision', coerced.default(Date.now), '1e3'],
+    ['Unix seconds', coerced.default(() => Math.floor(Date.now() / 1000)), '1e3'],
+    ['the day', coerced.default(today), '1e3'],
+    ['the day, in a transform', z.preprocess(given => given ?? today(), coerced), '1e3'],
+    ['a random number', coerced.default(Math.random), '1'],
+  ])('refuses a revision that defaults to %s', async (_, revision, own) => {
+    const [wal, realDate] = [await open(revision), Date]
+    const importing = importRows(wal, [row('a', own, 1), { id: 'b', revision: undefined, cents: 100 }], {
+      onInvalid() {},
+    })
+    await expect(importing).rejects.toThrow(TypeError)
+    expect([wal.lastIndex, Date === realDate]).toEqual([1, true])
+  })
+})
+
+it.each([
+  [undefined, 2],
+  [2, undefined],
+])('fails the stream if newestBy fills in the time, for the revisions %s and %s', async (first, second) => {
+  const wal = track(await openMemoryWal({ encoding: json<Row>() }))
+  const newestBy = ({ revision }: Row) => revision ?? Date.now()
+  await expect(importRows(wal, [row('a', first, 1), row('a', second, 2)], { newestBy })).rejects.toThrow(TypeError)
 })
 
 describe('the id of a record that a schema converts', () => {

@@ -211,7 +211,7 @@ interface RecordOptions<Chunk, Read, Data = ReadData<Chunk, Read>> {
    * the function on the record as it was written, and ignores an exception of that call.
    *
    * A string must be digits or ISO 8601, or the record is invalid. No value counts as the oldest. Comparing a time with a
-   * number above 0 is a TypeError, and so is a revision that the schema generates. A key that has an entry from
+   * number above 0 is a TypeError, and so is a generated revision, such as the current time. A key that has an entry from
    * another call, such as `append()` or `deleteKey()`, takes no correction.
    *
    * It needs a log that keeps its entries. One with `retention`, or that starts above index 1, refuses the option with

@@ -1,8 +1,7 @@
 import { waitForClock } from '../../codec/encodings/conversion.js'
-import { decodeData, encodeOwned, jsonOutputOf, lineInputOf } from '../../codec/encodings/encoding.js'
+import { decodeData, encodeOwned, jsonOutputOf } from '../../codec/encodings/encoding.js'
 import { mayBeFromClock } from '../../codec/encodings/generated.js'
 import { attempt, FAILED } from '../../codec/encodings/json-tree.js'
-import { outputOf } from '../../codec/encodings/missing-fields.js'
 import { expectedMetadata, trialOf } from '../../codec/encodings/upcast-trial.js'
 import type { RotationValue } from '../../common/backend/admission.js'
 import type { LogBackend } from '../../common/backend/log.js'
@@ -13,6 +12,7 @@ import type { Entry, EntryMetadata, EntryOptions } from '../../common/types/entr
 import { toEpochMs } from '../../common/validate.js'
 import { systemClock } from '../../util/clock.js'
 import { sourceValue } from '../producer/producer.js'
+import { onEarlierDay } from './earlier-day.js'
 import { parseTime } from './record-times.js'
 import { correctionTooLarge, generatedRevision, mixedRevisions, noRevision, noStoredRevision } from './unique-errors.js'
 
@@ -33,18 +33,15 @@ interface Revision {
   readonly isTime: boolean
   /** The digits of a time after its milliseconds. Databases write microseconds or nanoseconds. */
   readonly finer?: number
-  /** Whether the schema has produced it, and it is the current time. A clock that is cut to seconds looks steady. */
-  readonly mayBeClock?: boolean
 }
 
-/** With 'newer-or-clock', the record is a repeat if it differs from the stored one only in generated values. */
-export type Order = 'older' | 'equal' | 'newer' | 'newer-or-clock'
+export type Order = 'older' | 'equal' | 'newer'
 
 const NO_VALUE = -Infinity
 /** A clock that the schema has read during an append is at most this far behind. */
 const MAX_ENCODING_MS = 1000
 
-/** For each log, the kinds of records whose revision the schema does not generate. The check blocks, so it is not repeated. */
+/** For each log, the kinds of records whose revision is not generated. The check blocks, so it is not repeated. */
 const checkedKinds = new WeakMap<object, Set<string>>()
 
 /**
@@ -80,7 +77,7 @@ export class NewestBy {
     if (offered.isTime !== known.isTime && offered.value > 0 && known.value > 0) throw mixedRevisions(offer.key)
     if (offered.value < known.value) return 'older'
     const ahead = offered.value > known.value ? 1 : (offered.finer ?? 0) - (known.finer ?? 0)
-    if (ahead > 0) return offered.mayBeClock ? 'newer-or-clock' : 'newer'
+    if (ahead > 0) return 'newer'
     return ahead < 0 ? 'older' : 'equal'
   }
 
@@ -116,27 +113,25 @@ export class NewestBy {
     if (Number(own) === Number(revision.value)) return revision
 
     // The schema has filled, renamed or converted the revision. It may read the clock for only one kind of record.
+    const rerun = () => this.#decode(encodeOwned(this.#log.encoding, sourceValue(offer.data) as never), metadata)
     const mayBeClock = isCurrentTime(revision)
-    const kind = `${mayBeClock} ${own === NO_VALUE}`
+    this.#assertSteady(`${mayBeClock} ${own === NO_VALUE}`, revision, rerun, mayBeClock)
+    return revision
+  }
+
+  /**
+   * Only a second result proves that a revision is generated. A clock that is cut to seconds or days looks like a constant,
+   * so a revision that `mayBeClock` is also computed for another day. A record may be invalid then, which proves nothing.
+   */
+  #assertSteady(kind: string, revision: Revision, rerun: () => Revision | undefined, mayBeClock = false): void {
     const checked = checkedKinds.get(this.#log) ?? new Set()
-    if (!checked.has(kind)) {
-      const isDefault = mayBeClock && own === NO_VALUE && this.#defaultsToNow()
-      if (isDefault || this.#afterRerun(offer, metadata)?.value !== revision.value) throw generatedRevision()
-      checkedKinds.set(this.#log, checked.add(kind))
-    }
-    return { ...revision, mayBeClock }
-  }
+    if (checked.has(kind)) return
 
-  #afterRerun({ data }: Offer, metadata: EntryMetadata): Revision | undefined {
     waitForClock()
-    return this.#read(encodeOwned(this.#log.encoding, sourceValue(data) as never), metadata)
-  }
-
-  /** A rerun cannot expose a clock that is cut to seconds or days, but the defaults in the JSON Schema can. */
-  #defaultsToNow(): boolean {
-    const schema = lineInputOf(this.#log.encoding)?.schema
-    const fields = Object.entries((schema && outputOf(schema).properties) ?? {})
-    return isCurrentTime(this.#tryOn(Object.fromEntries(fields.map(([name, field]) => [name, field.default]))))
+    const isOther = () => rerun()?.value !== revision.value
+    if (attempt(isOther) === true) throw generatedRevision()
+    if (mayBeClock && attempt(() => onEarlierDay(isOther)) === true) throw generatedRevision()
+    checkedKinds.set(this.#log, checked.add(kind))
   }
 
   /** For a record that no reader would get. The function need not accept it, so an exception counts as no result. */
@@ -146,8 +141,16 @@ export class NewestBy {
   }
 
   #read(payload: Uint8Array, entry: EntryMetadata): Revision | undefined {
-    const { encoding } = this.#log
-    return this.#call(decodeData(encoding, Buffer.from(payload), entry.index, entry))
+    const startedAt = systemClock.now()
+    const revision = this.#decode(payload, entry)
+    // An `upcast` or the function itself may have read the clock.
+    if (revision !== undefined && revision.value >= startedAt && revision.value <= systemClock.now())
+      this.#assertSteady('read', revision, () => this.#decode(payload, entry))
+    return revision
+  }
+
+  #decode(payload: Uint8Array, entry: EntryMetadata): Revision | undefined {
+    return this.#call(decodeData(this.#log.encoding, Buffer.from(payload), entry.index, entry))
   }
 
   #call(record: unknown): Revision | undefined {
@@ -156,8 +159,8 @@ export class NewestBy {
   }
 }
 
-function isCurrentTime(revision: Revision | undefined): boolean {
-  const value = Number(revision?.value)
+function isCurrentTime(revision: Revision): boolean {
+  const value = Number(revision.value)
   // The schema reads the system's clock, even if the log has another one.
   const now = systemClock.now()
   return (value <= now && value >= now - MAX_ENCODING_MS) || mayBeFromClock(value)

@@ -85,8 +85,8 @@ function isKeptByJson(part: unknown): boolean {
   return Object(part).toJSON?.() != null
 }
 
-/** Returns 0 unless the id is a string with the JSON of a list. */
+/** Returns 0 unless the id is a string that JSON.stringify() makes of a list. No list could replace another spelling. */
 function countNullParts(id: unknown): number {
   const parts = typeof id === 'string' && id[0] === '[' && id.includes('null') && attempt(() => JSON.parse(id))
-  return Array.isArray(parts) ? parts.filter(part => part === null).length : 0
+  return Array.isArray(parts) && JSON.stringify(parts) === id ? parts.filter(part => part === null).length : 0
 }

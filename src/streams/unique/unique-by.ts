@@ -275,7 +275,7 @@ export class UniqueBy {
     return otherData(key, latestIndex, this.#differingFields(latest, payload), advice)
   }
 
-  /** Reruns the schema last, which is slow. A newer record needs that only if its revision may come from a clock. */
+  /** Reruns the schema last, which is slow. A newer record never needs that. */
   #orderOf(offer: Candidate, stored: Entry<Buffer>): Order | 'same' | WalError | undefined {
     const { encoding } = this.#log
     const { payload, isConverted, data } = offer
@@ -286,8 +286,7 @@ export class UniqueBy {
     const isNullAbsent = order === 'equal'
     if (isSameRecord(encoding, stored, payload, isNullAbsent)) return 'same'
     if (!isConverted || order === 'newer') return order
-    if (isSameInput(encoding, stored, payload, this.#unconverted(data), isNullAbsent)) return 'same'
-    return order === 'newer-or-clock' ? 'newer' : order
+    return isSameInput(encoding, stored, payload, this.#unconverted(data), isNullAbsent) ? 'same' : order
   }
 
   /** The key's newest committed entry before `index`, or 0. */

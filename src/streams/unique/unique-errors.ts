@@ -25,7 +25,7 @@ export function missingPart(id: unknown): Error {
       ? `The id ${show(id)} has null, which JSON.stringify() also writes for a missing field`
       : 'A part of the list that uniqueBy() has returned is undefined, NaN or another value that JSON cannot hold'
   return refusedResult(
-    `${problem}. Check the names of the fields: uniqueBy() gets those of the input, and no defaults. If a part is optional, return a list such as [row.country, row.region ?? null], which has the same key as its JSON`,
+    `${problem}. Check the names of the fields: uniqueBy() gets those of the input, without defaults, and without an empty cell that the schema drops or renames. If a part is optional, return a list such as [row.country, row.region ?? null], which has the same key as its JSON`,
   )
 }
 
@@ -43,7 +43,7 @@ export function mixedRevisions(key: string): Error {
 
 export function generatedRevision(): Error {
   return refusedResult(
-    'newestBy() returned a value that the schema generates, such as the current time, so an old record would replace its correction. Remove that default: a record without a revision counts as the oldest',
+    'newestBy() returned a generated value, such as the current time, so an old record would replace its correction. Remove that default: a record without a revision counts as the oldest',
   )
 }
 
