@@ -42,10 +42,16 @@ test('a typed stream still fits where Node.js expects a Writable', () => {
 test('uniqueBy gets the fields of the input, and newestBy those that a reader gets', () => {
   type Input = { Shop: string; number: unknown; time: unknown; region?: string }
   type Output = { shop: string; number: number; time: Date; region: string }
+  type Form<Id> = { type: 'one'; id: Id } | { type: 'many'; ids: Id[] }
+  type Json = string | Json[] | { [name: string]: Json }
+  const nested = {} as Wal<{ body: Json }>
+  const union = {} as Wal<Form<number>, Form<unknown>>
   const typed = <T>(wal: Wal<Output, Input>, generic: Wal<T>, idOf: (record: T) => string) => {
     wal.writable({ uniqueBy: row => [row.Shop, row.number, row.time, row.region ?? null], newestBy: row => row.shop })
     wal.writable({ input: 'entry', uniqueBy: ({ data }) => data.number, newestBy: row => row.time })
     generic.writable({ uniqueBy: idOf, newestBy: idOf })
+    union.writable({ uniqueBy: row => (row.type === 'one' ? row.id : row.ids) })
+    nested.writable({ uniqueBy: row => JSON.stringify(row.body) })
 
     // @ts-expect-error
     wal.writable({ uniqueBy: row => row.shop })

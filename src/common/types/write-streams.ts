@@ -150,17 +150,28 @@ export interface InvalidChunkOptions<Chunk> {
 
 type IdPart = string | number | boolean | Date | null
 
-type Leaf = string | number | bigint | boolean | null | undefined | readonly unknown[]
+type Leaf = string | number | bigint | boolean | null | undefined
+
+/** The field's type in the forms of `Out` that have it. */
+type FieldOf<Out, Key extends PropertyKey> = Out extends unknown
+  ? Required<Out> extends Record<Key, infer Field>
+    ? Field
+    : never
+  : never
 
 /**
  * `uniqueBy` gets the fields of the input, with the names and types of `In`. Where `In` is unknown, as with `z.coerce`,
  * this adds the type of the stored value. Neither parameter may follow `extends`, or `Wal` would lose its variance.
  */
-type StoredTypes<In, Out> = [In] extends [Leaf]
-  ? unknown
-  : [In] extends [Leaf | object]
-    ? { [Key in keyof In]: StoredTypes<In[Key], (Out & Record<Key, unknown>)[Key]> }
-    : Out | (Out extends Date ? string : never)
+type StoredTypes<In, Out> = In extends Leaf | readonly (Leaf | object)[]
+  ? In
+  : In extends readonly unknown[]
+    ? OrUnknown<Out>
+    : In extends object
+      ? { [Key in keyof In]: StoredTypes<In[Key], FieldOf<Out, Key>> }
+      : OrUnknown<Out | (Out extends Date ? string : never)>
+
+type OrUnknown<T> = [T] extends [never] ? unknown : T
 
 /** What `newestBy` gets. The condition keeps every log assignable to `Wal<unknown, never>`. */
 type ReadData<In, Out> = Out & ([In] extends [never] ? never : unknown)
