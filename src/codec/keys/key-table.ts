@@ -11,7 +11,7 @@ import type { HashedKey } from './hashed-key.js'
  *
  *   header     a 96-byte block (block.ts): 32 segment identity (28), 60 buckets, 64 filter blocks, 68 directory CRC,
  *              72 highest ordinal, 76 offset of the deletions or 0, 80 the bucket of the highest key plus 1, or 0 if
- *              unknown, 84 the log's count of erasures; u32 each
+ *              unknown, 84 the log's count of erasures plus 1, or 0 if unknown; u32 each
  *   directory  bucket offsets (one more than buckets), bucket CRCs, Bloom filter; all u32
  *   buckets    per key: key length u8, key, newest posting, then count, offset and CRC of its older postings, u32 each
  *   postings   ordinal in the segment u32, version f64; newest first, in blocks of 128. The CRC in the bucket covers the
@@ -69,6 +69,8 @@ export interface TableIdentity extends IndexBounds {
   readonly commitCrc: number
   /** An erasure changes nothing else. A table with a higher count is from after the backup that the log was restored from. */
   readonly erasures: number
+  /** Whether the log comes from a backup. A table without a count may then be from after it too. */
+  readonly isRestored?: boolean | undefined
 }
 
 export function encodeIdentity({ salt, lastIndex, commitCrc }: TableIdentity): Buffer {

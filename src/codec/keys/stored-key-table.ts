@@ -54,8 +54,9 @@ export class StoredKeyTable implements KeyTable {
     this.#read = read
     const header = readHeader(read, MAGIC)
     const isOfSegment = encodeIdentity(identity).equals(header.subarray(AT.identity, AT.buckets))
-    if (!isOfSegment || header.readUInt32LE(AT.erasures) > identity.erasures)
-      throw new Error('The key table does not match its segment')
+    const erasures = header.readUInt32LE(AT.erasures) - 1
+    const mayBeNewer = erasures === -1 ? identity.isRestored : erasures > identity.erasures
+    if (!isOfSegment || mayBeNewer) throw new Error('The key table does not match its segment')
     this.fingerprint = header.subarray(AT.identity, AT.identity + FINGERPRINT_BYTES)
     this.lastIndex = identity.firstIndex + header.readUInt32LE(AT.lastOrdinal)
     this.#highestBucket = header.readUInt32LE(AT.highest) - 1

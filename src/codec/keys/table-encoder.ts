@@ -186,7 +186,7 @@ export class TableEncoder {
     header.writeUInt32LE(Math.max(0, this.#end - this.#start), AT.lastOrdinal)
     header.writeUInt32LE(deletionsAt, AT.deletions)
     header.writeUInt32LE(this.#highestBucket + 1, AT.highest)
-    header.writeUInt32LE(this.#identity.erasures, AT.erasures)
+    header.writeUInt32LE(this.#identity.erasures + 1, AT.erasures)
     finishBlock(header, MAGIC)
     return Buffer.concat([header, directory.bytes])
   }

@@ -34,6 +34,7 @@ export class KeyFiles {
   /** Files are written one at a time, because they share a temporary name. Never rejects. */
   saving = Promise.resolve()
   hasLoadedDeletions = false
+  hasFoundBadTable = false
   readonly #config: KeyFilesConfig
   /** In the order in which they were opened. */
   readonly #files = new Map<Slot, File>()
@@ -67,7 +68,9 @@ export class KeyFiles {
     slot.stored = undefined
     this.closeFile(slot)
     const path = keyTableName(slot.segment.path)
-    if (!isMissing(error)) this.#config.logger.info({ path, error }, 'rebuilding a key table')
+    if (isMissing(error)) return
+    this.hasFoundBadTable = true
+    this.#config.logger.info({ path, error }, 'rebuilding a key table')
   }
 
   readFilter({ segment }: Slot): MergedFilter | undefined {
@@ -153,6 +156,8 @@ export class KeyFiles {
   }
 
   #identityOf({ header, firstIndex, lastIndex, end }: Segment): TableIdentity {
-    return { salt: header.salt, firstIndex, lastIndex, commitCrc: end.commitCrc, erasures: this.#config.log.erasures }
+    const { log, store } = this.#config
+    const history = { erasures: log.erasures, isRestored: store?.isRestored }
+    return { salt: header.salt, firstIndex, lastIndex, commitCrc: end.commitCrc, ...history }
   }
 }

@@ -401,7 +401,10 @@ export class FileKeyIndex implements SearchableKeyIndex {
       this.producersAt(state.committedIndex)
       if (hasKeys) for (const slot of this.#currentSlots()) if (!deferred.has(slot)) this.#withTable(slot, () => {})
     })
-    if (deferred.size > 0) void nextTurn().then(() => this.#load(() => this.#loadDeferred(deferred)))
+    // After a restore, a table that must be rebuilt is rarely the only one.
+    const loadRest = () => this.#load(() => this.#loadDeferred(deferred))
+    if (this.#files.hasFoundBadTable) await loadRest()
+    else if (deferred.size > 0) void nextTurn().then(loadRest)
 
     // Retention may have deleted a segment during the scan.
     for (const { segment, scanner } of scans) {

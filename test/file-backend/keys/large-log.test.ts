@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest'
+import { finishBlock } from '../../../src/codec/metadata/block.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { CountingFileSystem } from '../../helpers/disks/counting-file-system.js'
 import { openLog } from '../../helpers/open-log.js'
@@ -30,6 +31,30 @@ describe('opening a keyed log with many segments', () => {
     const fs = await manySegments(20)
     const { path } = await openLog(fs).then(wal => wal.close().then(() => wal.segments()[0]!))
     await fs.unlink(path.replace('.wal', '.keys'))
+    const counting = new CountingFileSystem(fs)
+    await using wal = await openLog(counting.fileSystem)
+    counting.clear()
+    const appended = wal.append('y', { key: '0', expectedVersion: 1 })
+    expect(counting.bytes(/^read.* segment/)).toBe(0)
+    await appended
+  })
+
+  it.each(['0.4.0', 'this release'])('rebuilds the tables that %s wrote after a restored backup', async writer => {
+    const fs = await manySegments(20)
+    {
+      await using wal = await openLog(fs)
+      await wal.backup('/backup')
+      for (const key of ['0', '19']) await wal.deleteKey(key, 'y')
+      await wal.compact()
+    }
+    for (const name of writer === '0.4.0' ? fs.listSync('/log').filter(name => name.endsWith('.keys')) : []) {
+      const table = Buffer.from(fs.contents(`/log/${name}`)).fill(0, 84, 88)
+      finishBlock(table.subarray(0, 96), 'WALRUSKT')
+      fs.place(`/log/${name}`, table)
+    }
+    for (const name of fs.listSync('/log')) if (!name.endsWith('.keys')) fs.remove(`/log/${name}`)
+    for (const name of fs.listSync('/backup')) fs.place(`/log/${name}`, fs.contents(`/backup/${name}`))
+
     const counting = new CountingFileSystem(fs)
     await using wal = await openLog(counting.fileSystem)
     counting.clear()
