@@ -19,11 +19,15 @@ const event = (name: string, shape: object) => O({ type: z.literal(name), ...sha
 const events = z.discriminatedUnion('type', [event('a', {}), event('b', { fee })])
 const Tree: z.ZodType = O({ fee, children: z.array(z.lazy(() => Tree)) })
 const constant = (value: unknown) => O({ a: z.any().default(value) })
+let calls = 0
 const generated = (make: () => unknown) => O({ a: z.any().default(make), fee })
-/** What toStandardJsonSchema() makes of a Valibot schema. The second default has yet to be converted. */
+/** What toStandardJsonSchema() makes of a Valibot schema. The defaults of `text` and `unit` have yet to be converted. */
 const properties = { fee: { type: 'number', default: 5000 }, text: { type: 'number', default: '5' } }
-const jsonSchema = { output: () => ({ type: 'object', properties, required: [] }) }
-const ofValibot = { '~standard': { version: 1, vendor: 'valibot', validate: () => ({}), jsonSchema } }
+function output({ libraryOptions }: { libraryOptions: { overrideAction(context: object): object } }): object {
+  const toUpperCase = libraryOptions.overrideAction({ valibotAction: { kind: 'transformation' }, errors: [''] })
+  return { type: 'object', properties: { ...properties, unit: { ...toUpperCase, default: 'eur' } }, required: [] }
+}
+const ofValibot = { '~standard': { version: 1, vendor: 'valibot', validate: () => ({}), jsonSchema: { output } } }
 
 const bytesOf = (stored: unknown) => Buffer.from(JSON.stringify(stored))
 const read = (options: object, stored: unknown) => decodeData(json<unknown>(options), bytesOf(stored), 1)
@@ -54,11 +58,14 @@ test.each<[string, object, unknown, unknown?]>([
   ['a generated id', generated(() => ({ id: randomUUID() })), {}, FEE],
   ['an expiry', generated(() => Date.now() + 9000), {}, FEE],
   ['a date', generated(() => new Date(Date.now() + 9e8).toJSON().slice(0, 10)), {}, FEE],
+  ['an expiry in seconds', generated(() => Math.floor(Date.now() / 1000) + 3600), {}, FEE],
+  ['a value that seldom differs', generated(() => ++calls % 8 === 0), {}, FEE],
   ['the day as a number', generated(() => new Date().setUTCHours(0, 0, 0, 0)), {}, FEE],
   ['a Date', O({ a: z.date().default(new Date(0)) }), {}],
   ['Zod Mini', mini.toJSONSchema(mini.object({ fee: mini._default(mini.number(), 5000) })), {}, FEE],
   ['Valibot', ofValibot, {}, FEE],
-  ['ArkType, which lists no defaults', type({ fee: 'number = 5000' }), {}],
+  ['ArkType', type({ a: type({ fee: 'number = 5000' }).default(() => ({})) }), {}, { a: FEE }],
+  ['ArkType, before a transform', type({ a: type('string.upper').default('eur'), fee: 'number = 5000' }), {}, FEE],
 ])('reads an older entry with its constant defaults: %s', (_, schema, stored, expected = stored) => {
   expect(read({ schema }, stored)).toEqual(expected)
   expect(read({ schema, upcast: (value: unknown) => value }, stored)).toEqual(expected)

@@ -18,6 +18,8 @@ export interface SchemaNode {
   allOf?: SchemaNode[]
   anyOf?: SchemaNode[]
   oneOf?: SchemaNode[]
+  /** Marks a transform of Valibot or ArkType. They list its default as it is before the transform. */
+  isTransform?: true
 }
 
 type Parent = Record<string, unknown>
@@ -30,7 +32,7 @@ export type Walk<Field> = (value: unknown, onField: OnField<Field>) => void
  */
 export function createWalk<Field>(
   root: SchemaNode,
-  select: (key: string, forms: SchemaNode[], isRequired: boolean) => Field | undefined,
+  select: (key: string, forms: SchemaNode[], parent: SchemaNode) => Field | undefined,
 ): Walk<Field> | undefined {
   const walks = new Map<SchemaNode, Walk<Field> | undefined>()
   let hasSelected = false
@@ -58,7 +60,7 @@ export function createWalk<Field>(
   function containerWalk(node: SchemaNode): Walk<Field> | undefined {
     const { properties = {}, required = [], prefixItems = [], additionalProperties, allOf = [] } = node
     const fields = [...new Set([...Object.keys(properties), ...required])].flatMap(
-      key => select(key, formsOf(Object(properties[key] ?? additionalProperties)), required.includes(key)) ?? [],
+      key => select(key, formsOf(Object(properties[key] ?? additionalProperties)), node) ?? [],
     )
     const children = Object.entries({ ...properties, ...(prefixItems as object) })
       .map(([key, child]) => ({ key, walk: walkOf(child) }))
@@ -70,8 +72,9 @@ export function createWalk<Field>(
 
     return (value, onField) => {
       if (!isObject(value)) return
-      for (let i = 0; i < children.length; i++) children[i]!.walk!(value[children[i]!.key], onField)
+      // Fields come first, because a default such as {} can lack defaults of its own.
       if (!Array.isArray(value)) for (let i = 0; i < fields.length; i++) onField(value, fields[i]!)
+      for (let i = 0; i < children.length; i++) children[i]!.walk!(value[children[i]!.key], onField)
       for (let i = 0; i < parts.length; i++) parts[i]!(value, onField)
       if (item && Array.isArray(value)) for (let i = prefixItems.length; i < value.length; i++) item(value[i], onField)
       if (other) for (const key in value) if (!Object.hasOwn(properties, key)) other(value[key], onField)

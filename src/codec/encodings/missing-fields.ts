@@ -1,46 +1,88 @@
 /* An entry of another release can lack a field that today's schema promises. One that this schema has written lacks nothing. */
 
 import type { EntryMetadata, StandardSchema } from '../../common/types/entries.js'
+import { systemClock } from '../../util/clock.js'
 import { isObject } from '../../util/plain-object.js'
 import { waitForClock } from './conversion.js'
 import { mayBeFromClock } from './generated.js'
 import { createWalk, isLeaf, type OnField, type SchemaNode, type Walk } from './json-schema.js'
 import { asJson, attempt, copyOf, differences, isContainer, isSame, valueAt } from './json-tree.js'
 
-type Default = { readonly id: number; readonly key: string; readonly value: unknown }
+interface Default {
+  readonly id: number
+  readonly key: string
+  readonly value: unknown
+  /** Asked only once an entry lacks the field, because the first answer takes time. */
+  readonly isConstant: () => boolean
+}
 export type Defaults = Walk<Default> | undefined
 type Upcast = (stored: unknown, entry: EntryMetadata) => unknown
 
+/** Without these, each library throws at what JSON Schema cannot express, such as a transform or a Date. */
+const LIBRARY_OPTIONS: Record<string, object> = {
+  zod: { unrepresentable: 'any' },
+  valibot: {
+    errorMode: 'ignore',
+    overrideAction: ({ valibotAction, errors }: { valibotAction: { kind: string }; errors?: unknown }) =>
+      errors && valibotAction.kind === 'transformation' ? { isTransform: true } : undefined,
+  },
+  arktype: {
+    fallback: {
+      default: ({ base }: { base: object }) => base,
+      defaultValue: () => undefined,
+      morph: () => ({ isTransform: true }),
+    },
+  },
+}
+
 /** The result promises nothing if the schema's library lacks Standard JSON Schema, or cannot convert this schema. */
 export function outputOf(schema: StandardSchema<unknown>): SchemaNode {
-  const { jsonSchema } = schema['~standard'] as { jsonSchema?: { output(options: object): unknown } }
-  // Without these options, Zod and ArkType throw at a transform or a Date.
-  const options = { target: 'draft-2020-12', libraryOptions: { unrepresentable: 'any', fallback: () => ({}) } }
-  const output = attempt(() => jsonSchema?.output(options))
+  const { jsonSchema, vendor } = schema['~standard'] as {
+    vendor: string
+    jsonSchema?: { output(options: object): unknown }
+  }
+  const output = attempt(() => jsonSchema?.output({ target: 'draft-2020-12', libraryOptions: LIBRARY_OPTIONS[vendor] }))
   return isObject(output) ? output : {}
+}
+
+/** ArkType lists its defaults only through a method of its own. */
+function outputWithDefaults(
+  schema: StandardSchema<unknown> & { toJsonSchema?(options: unknown): unknown },
+): SchemaNode {
+  const { vendor } = schema['~standard']
+  const output = vendor === 'arktype' && attempt(() => schema.toJsonSchema?.(LIBRARY_OPTIONS[vendor]))
+  return isObject(output) ? output : outputOf(schema)
 }
 
 /** Visits the names of the fields that the schema's output always has. */
 export function requiredFieldsOf(schema: StandardSchema<unknown>): Walk<string> | undefined {
   const isKnown = (form: SchemaNode) => !isLeaf(form) || 'type' in form || 'const' in form || 'enum' in form
-  return createWalk(outputOf(schema), (key, forms, isRequired) =>
-    isRequired && forms.every(isKnown) ? key : undefined,
+  // Zod also lists the names of a z.record() as required if its values are optional. Those have no property.
+  return createWalk(outputOf(schema), (key, forms, { required, properties }) =>
+    required?.includes(key) && properties?.[key] && forms.every(isKnown) ? key : undefined,
   )
 }
 
-/** Visits the fields that have a constant default. */
+/** Visits the fields whose default may be constant. */
 export function defaultsOf(schema: StandardSchema<unknown>): Defaults {
-  const root = outputOf(schema)
-  let count = 0
+  const root = outputWithDefaults(schema)
+  // In an optional field, a default can be a mere annotation. But these list every field with a default as optional.
+  const mayBeOptional = ['valibot', 'arktype'].includes(schema['~standard'].vendor)
+  const values: unknown[] = []
   let unsteady: Set<unknown> | undefined
-  return createWalk(root, (key, forms, isRequired) => {
+  return createWalk(root, (key, forms, { required }) => {
     const node = forms.find(form => form.default !== undefined)
-    // In an optional field, a default can be a mere annotation. But Valibot lists every field with a default as optional.
-    if (node === undefined || !(isRequired || schema['~standard'].vendor === 'valibot')) return undefined
-    unsteady ??= nodesThatChange(root, schema)
+    if (node === undefined || !(mayBeOptional || required?.includes(key))) return undefined
     const value = node.default
-    const isConstant = !unsteady.has(node) && !mayBeFromClock(value)
-    return isConstant && isAsRead(node) ? { id: count++, key, value } : undefined
+    if (mayBeFromClock(value) || !isAsRead(node) || forms.some(form => form.isTransform)) return undefined
+
+    let answer: boolean | undefined
+    const isConstant = () => {
+      unsteady ??= nodesThatChange(root, schema, values)
+      answer ??= !unsteady.has(node)
+      return answer
+    }
+    return { id: values.push(value) - 1, key, value, isConstant }
   })
 }
 
@@ -50,16 +92,26 @@ function isAsRead({ default: value, type }: SchemaNode): boolean {
   return type === undefined ? new Date(value).toJSON() !== value : type.includes('string')
 }
 
+/** A random choice between two values looks constant once in a million starts. */
+const CONVERSIONS = 20
+const SECOND_MS = 1000
+const MAX_EXPIRY_SECONDS = 2 * 366 * 24 * 3600
+
 /** Each conversion runs the functions that generate defaults. */
-function nodesThatChange(root: SchemaNode, schema: StandardSchema<unknown>): Set<unknown> {
-  waitForClock()
-  const paths = differences(root, outputOf(schema))
+function nodesThatChange(root: SchemaNode, schema: StandardSchema<unknown>, values: unknown[]): Set<unknown> {
+  // An expiry in seconds looks constant until the next second.
+  const nowSeconds = systemClock.now() / SECOND_MS
+  const mayBeExpiry = values.some(
+    value => typeof value === 'number' && Math.abs(value - nowSeconds) < MAX_EXPIRY_SECONDS,
+  )
+  waitForClock(mayBeExpiry ? SECOND_MS : undefined)
+  const paths = Array.from({ length: CONVERSIONS }, () => differences(root, outputWithDefaults(schema))).flat()
   return new Set(paths.flatMap(path => path.map((key, i) => key === 'default' && valueAt(root, path.slice(0, i)))))
 }
 
-const fill: OnField<Default> = (parent, { key, value }) => {
+const fill: OnField<Default> = (parent, { key, value, isConstant }) => {
   // A reader may modify a list or an object, so each entry gets its own.
-  if (parent[key] === undefined) parent[key] = isObject(value) ? copyOf(value) : value
+  if (parent[key] === undefined && isConstant()) parent[key] = isObject(value) ? copyOf(value) : value
 }
 
 /** Returns the record that readers get. An upcast runs first, so that its values win, and a field that it removes stays absent. */
