@@ -86,7 +86,7 @@ export class Fold<T, State> {
       this.#isAborted = true
       this.#cursor.close(reason)
     })
-    this.#nanCheck = options.isReplica ? undefined : NanCheck.of(this.#log, start.state)
+    this.#nanCheck = options.isReplica ? undefined : NanCheck.of(this.#log)
     this.#options = options
     this.#signal = signal
     this.#state = start.state
@@ -191,13 +191,13 @@ export function applyEntry<T, State>(
   if (entry.replacesIndex !== undefined) {
     assertCanUndo({ call: 'scanLog()', hasUndo: undo !== undefined, from, firstIndex: log.firstIndex }, entry)
     const old = entry.replaces!
-    nanCheck?.see(old.data, index)
+    nanCheck?.see(old.data, index, state)
     state = checkedState('undo', state, undo!(state, old.data, old), index)
   }
   const mustDelete = firstVersion !== undefined && onDelete !== undefined
   const kept = mustDelete ? checkedState('onDelete', state, onDelete(state, key!, entry), index) : state
   if (!isDeletion(entry)) {
-    nanCheck?.see(entry.data, index)
+    nanCheck?.see(entry.data, index, kept)
     return checkedState('evolve', kept, evolve(kept, entry.data, entry), index)
   }
   if (mustDelete) return kept

@@ -19,40 +19,47 @@ type Lack = { readonly index: number; readonly fields: string[] }
  * Later code could not heal that state. Either alone is normal: an average of nothing, or a field that the view ignores.
  *
  * A replay can be long, so it examines only the resulting state, and reads the entries again if that has gained NaN.
- * Later entries are examined as they are applied, because the last save cannot read a log that is closing.
+ * Later entries are examined as they are applied, because the last save cannot read a log that is closing. So a save walks
+ * the state only after a suspect entry.
  */
 export class NanCheck {
   readonly #log: ReadableLog<unknown>
   readonly #required: Walk<string>
+  readonly #hasUpcast: boolean
   /** The fields that an upcast has proved to remove on purpose. */
   readonly #removed = new Set<string>()
-  #savedNans: Set<string>
+  /** Where the state had NaN before the replay, or before the first suspect entry since the last save. */
+  #earlierNans: Set<string> | undefined
   #lack: Lack | undefined
   #hasReplayed = false
 
   /** Returns undefined if the log's schema promises no field. */
-  static of(log: ReadableLog<unknown>, loadedState: unknown): NanCheck | undefined {
+  static of(log: ReadableLog<unknown>): NanCheck | undefined {
     const schema = jsonOutputOf(log.encoding) && lineInputOf(log.encoding)?.schema
     const required = schema && requiredFieldsOf(schema)
-    return required && new NanCheck(log, required, loadedState)
+    return required && new NanCheck(log, required)
   }
 
-  private constructor(log: ReadableLog<unknown>, required: Walk<string>, loadedState: unknown) {
+  private constructor(log: ReadableLog<unknown>, required: Walk<string>) {
     this.#log = log
     this.#required = required
-    this.#savedNans = nanPaths(loadedState)
+    this.#hasUpcast = jsonOutputOf(log.encoding)!.hasUpcast
   }
 
   /** Call it with each record before `evolve` or `undo` gets that. */
-  see(record: unknown, index: number): void {
-    if (!this.#hasReplayed || this.#lack !== undefined) return
-    const fields = this.#missingIn(record)
-    if (fields.length > 0) this.#lack = { index, fields }
+  see(record: unknown, index: number, state: unknown): void {
+    if (this.#lack !== undefined) return
+    if (this.#hasReplayed) {
+      const fields = this.#missingIn(record).filter(field => !this.#removed.has(field))
+      if (fields.length === 0 && !this.#upcastMadeNan(record)) return
+      this.#lack = { index, fields }
+    }
+    this.#earlierNans ??= nanPaths(state)
   }
 
   /** Call it once the entries from `from` to `to` are applied. Returns a promise only if it has to read them again. */
   afterEntries(from: number, to: number, state: () => unknown): Promise<void> | undefined {
-    const isSuspect = this.#hasReplayed ? (this.#lack?.index ?? 0) >= from : from <= to && this.#hasGainedNan(state())
+    const isSuspect = this.#hasReplayed ? (this.#lack?.index ?? 0) >= from : this.#hasGainedNan(state())
     this.#hasReplayed = true
     return isSuspect ? this.#confirm(from, to).then(() => this.#assertUnspoiled(state())) : undefined
   }
@@ -60,7 +67,7 @@ export class NanCheck {
   beforeSave(state: unknown): void {
     this.#assertUnspoiled(state)
     this.#lack = undefined
-    this.#savedNans = nanPaths(state)
+    this.#earlierNans = undefined
   }
 
   #assertUnspoiled(state: unknown): void {
@@ -68,7 +75,13 @@ export class NanCheck {
   }
 
   #hasGainedNan(state: unknown): boolean {
-    return [...nanPaths(state)].some(path => !this.#savedNans.has(path))
+    const earlier = this.#earlierNans
+    return earlier !== undefined && [...nanPaths(state)].some(path => !earlier.has(path))
+  }
+
+  /** JSON has no NaN, but an upcast that converts the unit of a missing field returns it. */
+  #upcastMadeNan(record: unknown): boolean {
+    return this.#hasUpcast && nanPaths(record).size > 0
   }
 
   /** Only the stored data tells a field that an entry lacks from one that an upcast removes. */
@@ -102,14 +115,15 @@ export class NanCheck {
   #lackOf({ data, ...entry }: Entry<Buffer>): Lack {
     const { encoding } = this.#log
     const unstored = this.#missingIn(decodeAsStored(encoding, data, entry))
-    const missing = unstored.length === 0 ? [] : this.#missingIn(decodeData(encoding, data, entry.index, entry))
+    const record = unstored.length === 0 ? undefined : decodeData(encoding, data, entry.index, entry)
+    const missing = this.#upcastMadeNan(record) ? unstored : this.#missingIn(record)
     return { index: entry.index, fields: missing.filter(field => unstored.includes(field)) }
   }
 
   #missingIn(record: unknown): string[] {
     const fields: string[] = []
     this.#required(record, (parent, key) => {
-      if (parent[key] === undefined && !this.#removed.has(key) && !fields.includes(key)) fields.push(key)
+      if (parent[key] === undefined && !fields.includes(key)) fields.push(key)
     })
     return fields
   }
@@ -123,7 +137,8 @@ function nanPaths(state: unknown): Set<string> {
   const parents = new Set<unknown>()
 
   function visit(value: unknown, key: unknown, parent: unknown): void {
-    if (Number.isNaN(value)) found.add([...path, key].map(part => (isObject(part) ? '' : String(part))).join('/'))
+    if (Number.isNaN(value) || Number.isNaN(key))
+      found.add([...path, key].map(part => (isObject(part) ? '' : String(part))).join('/'))
     if (!isObject(value) || parents.has(value)) return
     parents.add(parent)
     path.push(key)
@@ -136,7 +151,8 @@ function nanPaths(state: unknown): Set<string> {
 }
 
 function isCollection(value: unknown): value is Map<unknown, unknown> {
-  return Array.isArray(value) || types.isMap(value) || types.isSet(value) || types.isFloat64Array(value)
+  if (ArrayBuffer.isView(value)) return types.isFloat64Array(value) || types.isFloat32Array(value)
+  return Array.isArray(value) || types.isMap(value) || types.isSet(value)
 }
 
 function spoiledState({ index, fields }: Lack): WalError {

@@ -1,5 +1,6 @@
 // A view is added, changed, rolled back and retired by code alone, on a log that has deleted its first entries.
 import { pipeline } from 'node:stream/promises'
+import { type } from 'arktype'
 import { firstValueFrom } from 'rxjs'
 import { beforeEach, describe, expect, test, vi } from 'vitest'
 import { z } from 'zod'
@@ -330,7 +331,12 @@ describe('a view whose entries lack a required field', () => {
   const SPOILED = { code: 'WAL_INVALID_ENTRY', index: 2, message: expect.stringContaining("'qty'") }
   const renaming = { schema: z.object({ lots: z.number() }), upcast: (row: Row) => ({ lots: row.lots ?? row.qty }) }
 
-  test.each([{ schema }, { schema, upcast: (row: Row) => row }])('stops in a replay, and heals', async options => {
+  test.each([
+    { schema },
+    { schema, upcast: (row: Row) => row },
+    { schema, upcast: (row: Row) => ({ qty: row.qty! * 1000 }) },
+    { schema: type({ qty: 'number' }).narrow(() => true) },
+  ])('stops in a replay, and heals', async options => {
     await using wal = await openRows()
     await wal.appendBatch([{ qty: 5 }, { lots: 7 }])
     await expect(sumOfRows(options)).rejects.toMatchObject(SPOILED)
@@ -348,6 +354,23 @@ describe('a view whose entries lack a required field', () => {
     expect([sums, await sumOfRows(renaming, row => row.lots!)]).toEqual([[5], 12])
   })
 
+  test.each<[string, object, (row: Row) => unknown]>([
+    ['the key of a Map', { schema }, row => new Map([[row.qty! + 1, 0]])],
+    ['a Float32Array', { schema }, row => Float32Array.of(row.qty!)],
+    ['what an upcast computes', { schema, upcast: (row: Row) => ({ lots: row.qty! / 10 }) }, row => row.lots],
+  ])('finds NaN in %s', async (_, options, stateOf) => {
+    await using wal = await openRows()
+    await using follower = await follow(options)
+    const view = { initial: (): unknown => 0, evolve: (_: unknown, row: Row) => stateOf(row), directory: '/view' }
+    let count = 0
+    const failing = expect(scanLog(follower, 'last', view).forEach(() => void count++)).rejects.toMatchObject(SPOILED)
+    for (const [i, row] of [{ qty: 5 }, { lots: 7 }].entries()) {
+      await vi.waitUntil(() => count > i)
+      await wal.append(row)
+    }
+    await failing
+  })
+
   test('stops at a correction whose old record lacks the field', async () => {
     await using wal = await openRows()
     const store = (row: Row) => pipeline([row], wal.writable({ uniqueBy: () => 'a', newestBy: ({ qty }) => qty }))
@@ -360,6 +383,12 @@ describe('a view whose entries lack a required field', () => {
   test.each<[string, object, Row, boolean]>([
     ['does not save NaN that comes after such an entry', { schema }, {}, false],
     ['saves NaN if no entry lacks one', { schema }, { qty: 1 }, true],
+    [
+      'saves NaN if a record of optional values lacks one',
+      { schema: z.record(z.enum(['qty']), z.number().optional()) },
+      {},
+      true,
+    ],
     ['saves NaN if an upcast has removed the field', { schema, upcast: () => ({}) }, { qty: 1 }, true],
   ])('%s when it stops', async (_, options, row, isSaved) => {
     await using wal = await openRows()
