@@ -68,12 +68,15 @@ export function createWalk<Field>(
     const parts = allOf.flatMap(part => walkOf(part) ?? [])
     const [item, other] = [walkOf(node.items), walkOf(additionalProperties)]
     hasSelected ||= fields.length > 0
-    if (fields.length + children.length + parts.length === 0 && !item && !other) return undefined
+    const ownFields: Walk<Field> = (value, onField) => {
+      if (isObject(value) && !Array.isArray(value)) for (let i = 0; i < fields.length; i++) onField(value, fields[i]!)
+    }
+    if (children.length + parts.length === 0 && !item && !other) return fields.length > 0 ? ownFields : undefined
 
     return (value, onField) => {
       if (!isObject(value)) return
       // Fields come first, because a default such as {} can lack defaults of its own.
-      if (!Array.isArray(value)) for (let i = 0; i < fields.length; i++) onField(value, fields[i]!)
+      ownFields(value, onField)
       for (let i = 0; i < children.length; i++) children[i]!.walk!(value[children[i]!.key], onField)
       for (let i = 0; i < parts.length; i++) parts[i]!(value, onField)
       if (item && Array.isArray(value)) for (let i = prefixItems.length; i < value.length; i++) item(value[i], onField)

@@ -132,8 +132,10 @@ export function withDefaults(
     wasStored[field.id] = parent[field.key] !== undefined && wasStored[field.id] !== false
   })
   const record = upcast(stored, entry)
-  defaults(record, (parent, field) => {
-    if (!wasStored[field.id] && isContainer(parent) && Object.isExtensible(parent)) fill(parent, field)
-  })
+  const fillUnstored: OnField<Default> = (parent, field) => {
+    if (!wasStored[field.id] && isContainer(parent)) fill(parent, field)
+  }
+  // A frozen object cannot take a default. A test of each nested one would add a tenth to a replay.
+  if (Object.isExtensible(record)) attempt(() => defaults(record, fillUnstored))
   return record
 }
