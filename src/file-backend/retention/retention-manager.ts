@@ -33,7 +33,7 @@ export interface RetentionWriter {
   resume(): Promise<void>
 }
 
-export interface RetentionHost extends Omit<WarningsHost, 'sizeOf'> {
+export interface RetentionHost extends WarningsHost {
   clock: Clock
   logger: Logger
   directory: string
@@ -119,7 +119,7 @@ export class RetentionManager {
     this.#host = host
     this.holds = host.holds
     this.#findContinuations = trackContinuations(host.segmentCapacity)
-    this.#warnings = new RetentionWarnings({ ...host, sizeOf: segment => host.usage.sizeOf(segment) })
+    this.#warnings = new RetentionWarnings(host)
   }
 
   /** Called when the open has ended. No pass runs before that, because the sizes of the files are not known yet. */

@@ -3,11 +3,12 @@ import type { Holds } from '../../engine/holds.js'
 import type { RetentionReports } from '../../engine/retention-reports.js'
 import type { Segment } from '../../segments/model/segment.js'
 import { bisect } from '../../util/arrays.js'
+import type { DiskUsage } from './disk-usage.js'
 
 export interface WarningsHost {
   holds: Holds
   segments: () => readonly Segment[]
-  sizeOf: (segment: Segment) => number
+  usage: Pick<DiskUsage, 'sizeOf' | 'totalBytes'>
   reports: RetentionReports
 }
 
@@ -21,12 +22,6 @@ export class RetentionWarnings {
 
   constructor(host: WarningsHost) {
     this.#host = host
-  }
-
-  /** Total size of those `segments` that have entries at or after `from`. They must be in the order of the log. */
-  bytesFrom(segments: readonly Segment[], from: number): number {
-    const first = bisect(0, segments.length, at => segments[at]!.lastIndex >= from)
-    return segments.slice(first).reduce((sum, segment) => sum + this.#host.sizeOf(segment), 0)
   }
 
   /** Reports each hold that has grown or stalled, if it keeps expired segments or half of the space that the log can use. */
@@ -43,12 +38,23 @@ export class RetentionWarnings {
     this.#reportedBytes = new Map()
     for (const hold of readers) {
       const reportedBytes = reported.get(hold.reader ?? hold.name) ?? 0
-      const neededBytes = this.bytesFrom(segments.slice(0, -1), hold.neededFrom)
+      const neededBytes = this.#sealedBytesFrom(segments, hold.neededFrom)
       const isLarge = neededBytes >= maxBytes / 2
-      const heldBytes = isLarge ? neededBytes : this.bytesFrom(expired, hold.heldFrom)
+      const heldBytes = isLarge ? neededBytes : this.#sizeOf(expired.filter(({ lastIndex }) => lastIndex >= hold.heldFrom))
       this.#reportedBytes.set(hold.reader ?? hold.name, heldBytes)
       if (heldBytes > reportedBytes) reports.held(hold, heldBytes, maxBytes, onlyPauses)
       else if (heldBytes > 0) reports.stillHeld(hold, heldBytes, maxBytes, onlyPauses)
     }
+  }
+
+  /** Adds up the shorter side, so that a reader that is down costs as little as one that keeps up. */
+  #sealedBytesFrom(segments: readonly Segment[], from: number): number {
+    const first = bisect(0, segments.length - 1, at => segments[at]!.lastIndex >= from)
+    if (first > segments.length / 2) return this.#sizeOf(segments.slice(first, -1))
+    return this.#host.usage.totalBytes - this.#sizeOf([...segments.slice(0, first), segments.at(-1)!])
+  }
+
+  #sizeOf(segments: readonly Segment[]): number {
+    return segments.reduce((sum, segment) => sum + this.#host.usage.sizeOf(segment), 0)
   }
 }

@@ -61,6 +61,7 @@ it.each([
   ['with keys and a follower', () => ({})],
   ['within all limits', () => ({ retention: { maxBytes: 2 ** 32, maxAgeMs: 1e9, maxSegments: 1e6 } })],
   ['that deletes a segment', (maxSegments: number) => ({ retention: { maxBytes: 2 ** 32, maxSegments } })],
+  ['while a consumer is down', () => ({ retention: { maxBytes: 2 ** 32, holdForConsumers: ['api'] } })],
   ['with compression', () => ({ compression: 'gzip' as const })],
 ])('a rotation %s calls no function once for each segment', async (_, optionsFor) => {
   const few = await callsOfRotations(FEW, optionsFor(FEW))
