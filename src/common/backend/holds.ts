@@ -21,6 +21,7 @@ export interface LogRetention {
 /** What the calls of a log ask of `Holds`, which documents each member. */
 export interface HoldList {
   readonly isEventStore: boolean
+  readonly savedStates: Hold[]
   /** Holds the live events from now on. The log stores that fact only later, or not at all on a full disk. */
   markEventStore(): void
   list(deleter: Deleter, liveIndex?: number): Hold[]

@@ -18,17 +18,23 @@ export function inspectSavedStates(
   log: InspectedLog & Pick<LogHistory, 'epochs'>,
   now: number,
 ): ConsumerInfo[] {
-  function row(name: string, holdKind: NonNullable<ConsumerInfo['holdKind']>, checkpointIndex: number): ConsumerInfo {
-    return { name, holdKind, checkpointIndex, ...backlogAfter(checkpointIndex, log), active: false, state: 'idle' }
-  }
   const files = listFilesSync(fs, `${directory}/${CONSUMERS_NAME}`)
   const views = markedHolds(files, now, log).filter(({ kind }) => kind === 'follower-view')
-  const rows = views.map(({ name, neededFrom }) => row(name, 'follower-view', neededFrom - 1))
+  const rows = views.map(({ name, neededFrom }) => savedStateRow(name, 'follower-view', neededFrom - 1, log))
 
   for (const store of storesAmong(listViewsSync(fs, directory), files)) {
     const [newest] = listSnapshotsSync(fs, directory, store)
     if (newest !== undefined && newest.index + 1 >= log.firstIndex)
-      rows.push(row(`${SNAPSHOTS_NAME}/${store}`, 'snapshot-store', newest.index))
+      rows.push(savedStateRow(`${SNAPSHOTS_NAME}/${store}`, 'snapshot-store', newest.index, log))
   }
   return rows
+}
+
+export function savedStateRow(
+  name: string,
+  holdKind: NonNullable<ConsumerInfo['holdKind']>,
+  checkpointIndex: number,
+  log: InspectedLog,
+): ConsumerInfo {
+  return { name, holdKind, checkpointIndex, ...backlogAfter(checkpointIndex, log), active: false, state: 'idle' }
 }

@@ -32,16 +32,19 @@ it('keeps a snapshot and reports the gap if the head is truncated past its epoch
   expect(await walError(store.load(wal), 'WAL_TRUNCATED')).toMatchObject({ lost: 'before' })
 })
 
-it('pauses a bounded log for a store in the log, until that saves', async () => {
+it.each([0, 1])('pauses a bounded log for a store that has saved %i entries, until it saves', async saved => {
   const wal = await openWriter(nats.nc, uniqueName(), { retention: { maxBytes: 10_000 } })
   const store = snapshotStore<string>(`${wal.directory}/snapshots/engine`)
-  await store.save(wal, await wal.append('first'), 'state')
+  await wal.append('first')
+  expect(await store.load(wal)).toBeUndefined()
+  if (saved > 0) await store.save(wal, saved, 'state')
   const paused = once(wal, 'pause')
   await wal
     .appendBatch(Array(20).fill('x'.repeat(1000)))
     .then(() => wal.append('last'))
     .catch(() => {})
   expect(await paused).toMatchObject([{ error: { heldBy: ["snapshot store 'snapshots/engine'"] } }])
+  expect(wal.consumers()).toMatchObject([{ name: 'snapshots/engine', checkpointIndex: saved }])
 
   await Promise.all([once(wal, 'resume'), store.save(wal, wal.committedIndex, 'state')])
   expect(await store.load(wal)).toBeDefined()
