@@ -12,6 +12,8 @@ import type { ViewStorage } from './storage.js'
 
 /** The shortest default interval, and the longest step of a wait. It must stay below the hold's stall timeout. */
 const STEP_MS = 10_000
+/** The step of a follower's view on a bounded log. A writer that waits for its save sends no entry that would prompt one. */
+const HOLDING_STEP_MS = 250
 /** Each save writes the whole state. At this rate, that is less than 1 GB a day. */
 const SAVED_BYTES_PER_MS = 10
 /**
@@ -119,7 +121,7 @@ export class SaveSchedule<T, State> {
   }
 
   #wait(waitedMs = 0): void {
-    const stepMs = Math.min(this.#intervalMs() - waitedMs, STEP_MS)
+    const stepMs = Math.min(this.#intervalMs() - waitedMs, this.#holdsBoundedLog ? HOLDING_STEP_MS : STEP_MS)
     const onElapsed = () => {
       this.#wait(waitedMs + stepMs)
       this.#saveIfNeeded()
@@ -181,10 +183,14 @@ export class SaveSchedule<T, State> {
   #mayFillLog(): boolean {
     const { log } = internalsOf(this.#wal)!
     const { saved } = this.#storage
-    if (!this.#view.hasMark || saved === undefined || !hasFact(log, HAS_RETENTION)) return false
+    if (!this.#holdsBoundedLog || saved === undefined) return false
     const middleIndex = log.follower!.middleIndex!
     const isResting = systemClock.monotonic() < this.#restsUntil
     return saved.index + 1 < (isResting ? (log.firstIndex + middleIndex) / 2 : middleIndex)
+  }
+
+  get #holdsBoundedLog(): boolean {
+    return this.#view.hasMark && hasFact(internalsOf(this.#wal)!.log, HAS_RETENTION)
   }
 
   #hasMuchToReplay(index: number): boolean {
