@@ -60,7 +60,7 @@ const RULES = {
     mark: 'view',
     label: name => `view '${viewOfMark(name)}' of a follower (hold '${name}')`,
     step: name =>
-      `Run that view, so that it saves. Only if its directory is gone or retired, call deleteConsumer('${name}'), or run "walrus-wal consumers delete <log> ${name}".`,
+      `Run that view, so that it saves. Only if its directory is gone or retired, call deleteConsumer('${name}'), or run "walrus-wal consumers delete <log> ${name}". If no other directory has that view, also remove it from retention.holdForConsumers.`,
   },
   /** The checkpoint that the writer's shipper leaves behind. */
   shipper: {
@@ -143,8 +143,8 @@ export function shipperName(archive: string): string {
 }
 
 /** The name of the hold of a follower's view. Each directory that keeps the view has its own. */
-export function viewMarkName(view: string, directory: string): string {
-  return `${view}.${hashOf(directory)}`
+export function viewMarkName(view: string, location: string): string {
+  return `${view}.${hashOf(location)}`
 }
 
 export function viewOfMark(name: string): string {

@@ -1,5 +1,6 @@
+import { dirname } from 'node:path'
 import { markView, NOT_WRITABLE, unmark, viewMarkEnd } from '../../checkpoints/marks.js'
-import type { FileSystem } from '../../common/backend/file-system.js'
+import type { FileSystem, Identity } from '../../common/backend/file-system.js'
 import { viewMarkName } from '../../common/hold-kind.js'
 import { internalsOf, type WalInternals } from '../../common/internals.js'
 import { parsePosition } from '../../common/position.js'
@@ -13,18 +14,20 @@ import { CONSUMERS_NAME, MANIFEST_NAME } from '../../segments/model/name.js'
 import { systemClock } from '../../util/clock.js'
 import { bestEffort, orUndefined, settled } from '../../util/promises.js'
 
-/** A file beside the snapshots, with the path that their directory had at the last start. */
+/** A file beside the snapshots, with the name of the hold and the path of their directory at the last start. */
 const HOME_NAME = 'held-as'
 const RENEWAL_CHECK_MS = 60_000
 
-/** The hold of a view on a follower of files. It is named after the view's directory. See checkpoints/marks.ts. */
+type Home = { readonly name: string; readonly path: string }
+
+/** The hold of a view on a follower of files. See checkpoints/marks.ts. */
 export class ViewMark {
   readonly #wal: WalInternals
   readonly #fs: FileSystem
   readonly #view: string
   readonly #directory: string
   readonly #marks: string
-  #stored = { position: '', replace: false, until: 0 }
+  #stored = { name: '', position: '', replace: false, until: 0 }
   /** A renewal must not bring back the mark that a move is replacing. */
   #queue: Promise<unknown> = Promise.resolve()
   #cancelRenewal: (() => void) | undefined
@@ -41,19 +44,21 @@ export class ViewMark {
   /** Never advances the hold, because the loaded snapshot may not be durable. */
   async start(position: string): Promise<void> {
     await withIoErrors('creating', this.#directory, () => makeDirectory(this.#fs, this.#directory))
-    await this.#store(position, false)
+    const home = await withIoErrors('reading', this.#directory, () => this.#findHome())
+    await this.#store(home.name, position, false)
     this.#renewLater()
-    await bestEffort(this.#removeMarkOfFormerPath())
+    await bestEffort(this.#removeFormerMark(home))
     await this.#wal.log.follower!.reachWriter()
   }
 
   move(position: string): Promise<void> {
-    return this.#store(position, true)
+    return this.#store(this.#stored.name, position, true)
   }
 
   /** For a view that no longer holds its entries this way. A mark that stays is listed, and usually ends by itself. */
   async remove(): Promise<void> {
-    await bestEffort(this.#realPath().then(path => this.#unmark(path)))
+    const home = await orUndefined(this.#findHome())
+    if (home !== undefined) await bestEffort(this.#unmark(home.name).then(() => this.#removeFormerMark(home)))
   }
 
   stopRenewing(): void {
@@ -63,17 +68,16 @@ export class ViewMark {
   /** It has a timer of its own, because neither a long rebuild nor a long `saveIntervalMs` may end the hold. */
   #renewLater(): void {
     this.#cancelRenewal = systemClock.setTimer(() => {
-      const { position, replace, until } = this.#stored
-      if (until < viewMarkEnd(systemClock.now())) void bestEffort(this.#store(position, replace))
+      const { name, position, replace, until } = this.#stored
+      if (until < viewMarkEnd(systemClock.now())) void bestEffort(this.#store(name, position, replace))
       this.#renewLater()
     }, RENEWAL_CHECK_MS)
   }
 
-  #store(position: string, replace: boolean): Promise<void> {
+  #store(name: string, position: string, replace: boolean): Promise<void> {
     const { log } = this.#wal
-    this.#stored = { position, replace, until: 0 }
+    this.#stored = { name, position, replace, until: 0 }
     const stored = this.#queue.then(async () => {
-      const name = viewMarkName(this.#view, await this.#realPath())
       const fs = await withAccessOf(this.#fs, `${log.name}/${MANIFEST_NAME}`)
       const now = systemClock.now()
       await markView(fs, this.#marks, { name, position: parsePosition(position)!, now, replace })
@@ -92,22 +96,46 @@ export class ViewMark {
     this.#hasWarned = true
   }
 
-  /** If the former path still exists, this directory is a copy, and the original needs its hold. */
-  async #removeMarkOfFormerPath(): Promise<void> {
-    const [file, path] = [`${this.#directory}/${HOME_NAME}`, await this.#realPath()]
-    const former = (await orUndefined(readFile(this.#fs, file)))?.toString()
-    if (former === path) return
-    if (former && (await this.#fs.stat(former)) === undefined) await this.#unmark(former)
+  /**
+   * The name changes if the directory moves, or if its volume gets another device number. If the former path leads to another
+   * directory, this one is a copy, and the original needs its hold.
+   */
+  async #removeFormerMark({ name, path }: Home): Promise<void> {
+    const file = `${this.#directory}/${HOME_NAME}`
+    const former = (await orUndefined(readFile(this.#fs, file)))?.toString() ?? ''
+    const [, formerName, formerPath] = /^(.+?)\n(.+)$/s.exec(former) ?? []
+    if (formerName === name) return
+    if (formerPath !== undefined) {
+      const isCopy = (await this.#fs.stat(formerPath)) !== undefined && (await this.#realPath(formerPath)) !== path
+      if (!isCopy) await this.#unmark(formerName!)
+    }
     await removeIfExists(this.#fs, file)
-    await writeAndClose(await this.#fs.open(file, 'create'), Buffer.from(path))
+    await writeAndClose(await this.#fs.open(file, 'create'), Buffer.from(`${name}\n${path}`))
   }
 
-  #unmark(path: string): Promise<void> {
-    return unmark(this.#fs, this.#marks, 'view', viewMarkName(this.#view, path))
+  #unmark(name: string): Promise<void> {
+    return unmark(this.#fs, this.#marks, 'view', name)
+  }
+
+  /**
+   * Containers mount different volumes at one path, so the name includes the top directory of the volume. The identity of
+   * the view's own directory would not do: whoever deletes that to rebuild the view would leave a hold behind.
+   */
+  async #findHome(): Promise<Home> {
+    const path = await this.#realPath(this.#directory)
+    const top = await topOfVolume(this.#fs, path)
+    return { name: viewMarkName(this.#view, `${top?.device}:${top?.inode}:${path}`), path }
   }
 
   /** Each release of a program may reach the directory through another link. */
-  async #realPath(): Promise<string> {
-    return (await this.#fs.realPath?.(this.#directory)) ?? this.#directory
+  async #realPath(path: string): Promise<string> {
+    return (await this.#fs.realPath?.(path)) ?? path
   }
+}
+
+/** The highest ancestor on the device of `path`. It stops at one that Node's permission model denies. */
+async function topOfVolume(fs: FileSystem, path: string, below?: Identity): Promise<Identity | undefined> {
+  const [found] = (await orUndefined(fs.identify?.([path]))) ?? []
+  if (found === undefined || found.device !== (below ?? found).device) return below
+  return dirname(path) === path ? found : topOfVolume(fs, dirname(path), found)
 }

@@ -3,6 +3,7 @@ import { constants } from 'node:os'
 import { pipeline } from 'node:stream/promises'
 import { firstValueFrom } from 'rxjs'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { internalsOf } from '../../../src/common/internals.js'
 import { inspectWal, repairWal, trimWal, verifyWal } from '../../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal, health, json, openWal, snapshotStore, type Wal } from '../../../src/index.js'
@@ -538,6 +539,12 @@ describe('a saved state without a checkpoint', () => {
     ['hold: false', ({ query }) => query({ hold: false }), []],
     ['moveHold', ({ query }) => query({ moveHold: async () => {} }), []],
     ['deleteConsumer()', ({ wal }) => wal.deleteConsumer(wal.consumers()[0]!.name), []],
+    ['a rebuild', site => site.fileSystem.rename('/views', '/trash').then(() => site.query()), [2]],
+    [
+      'a move with hold: false',
+      site => site.fileSystem.rename('/views', '/new').then(() => site.query({ directory: '/new', hold: false })),
+      [],
+    ],
     ['a move', site => site.fileSystem.rename('/views', '/new').then(() => site.query({ directory: '/new' })), [2]],
     [
       'a save on a full disk',
@@ -555,6 +562,68 @@ describe('a saved state without a checkpoint', () => {
     await site.wal.append('second')
     await change(site)
     expect(site.heldAfter()).toEqual(expected)
+  })
+
+  test('a store holds every entry from its load() until its first save, also after a power loss', async () => {
+    const options = { retention: { maxSegments: 1 } }
+    const { fileSystem, common, wal } = await setUpStates(options)
+    await snapshotStore('/log/snapshots/engine', { fileSystem }).load(wal)
+    const image = fileSystem.crashImage({ seed: 0 })
+    await using restarted = await openWal('/log', { ...common, ...options, fileSystem: image })
+    await restarted.append('second').then(() => restarted.rotate())
+    await restarted.truncateBefore(3, { keepHeld: true })
+    expect(restarted.firstIndex).toBe(1)
+    expect(restarted.consumers()).toMatchObject([{ name: 'snapshots/engine', checkpointIndex: 0 }])
+
+    const store = snapshotStore<number>('/log/snapshots/engine', { fileSystem: image })
+    await restarted.truncateBefore(2, { keepHeld: false })
+    expect(await store.load(restarted)).toBeUndefined()
+    await store.save(restarted, 2, 2)
+    await restarted.truncateBefore(3)
+    expect((await store.prune(restarted)).deleted).toHaveLength(2)
+  })
+
+  test('a store that is reached through a link holds its entries during its first save', async () => {
+    const { fileSystem, wal } = await setUpStates()
+    const saving = snapshotStore('/current/snapshots/engine', { fileSystem }).save(wal, 0, 0)
+    expect(internalsOf(wal)!.log.retention!.holds.list('limit')).toMatchObject([{ neededFrom: 1 }])
+    await saving
+  })
+
+  test.each([
+    { isSameVolume: false, expected: [1, 2] },
+    { isSameVolume: true, expected: [2] },
+  ])('another device at one path has its own hold, unless it is the same volume: $isSameVolume', async given => {
+    const { fileSystem, wal, query, heldAfter } = await setUpStates()
+    await query()
+    if (!given.isSameVolume) await fileSystem.rename('/views', '/unmounted')
+    const identify = fileSystem.identify.bind(fileSystem)
+    vi.spyOn(fileSystem, 'identify').mockImplementation(async paths =>
+      (await identify(paths)).map((found, at) =>
+        paths[at]!.startsWith('/views') ? found && { ...found, device: 2n } : found,
+      ),
+    )
+    await wal.append('second')
+    await query()
+    expect(heldAfter().sort()).toEqual(given.expected)
+  })
+
+  test("a follower's view saves at its next short step if the writer has sealed its only segment", async () => {
+    const { common, wal, heldAfter } = await setUpStates()
+    await using follower = await followWal('/log', common)
+    vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] })
+    onTestFinished(() => void vi.useRealTimers())
+    const counts: number[] = []
+    const view = scanLog(follower, 'daily', { ...COUNTING, directory: '/views' })
+    const running = view.subscribe(count => counts.push(count))
+    await until(() => counts.includes(1))
+    await wal.append('second')
+    await until(() => counts.includes(2))
+    await wal.rotate()
+    await until(() => follower.segments().length === 2)
+    vi.advanceTimersByTime(1000)
+    await until(() => heldAfter()[0] === 2)
+    running.unsubscribe()
   })
 
   test('a copy of a directory leaves the hold of the original', async () => {
