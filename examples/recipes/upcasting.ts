@@ -14,7 +14,7 @@ function upcast(stored: unknown): Deposited {
   throw new Error('This release does not know the shape of the event')
 }
 
-/** The first release still writes the field that the old processes read. */
+/** The first release still writes the field that the old processes read. With a schema, list that field there too. */
 function depositedInFirstRelease(cents: number): Deposited & { euros: number } {
   return { type: 'Deposited', cents, euros: cents / 100 }
 }
