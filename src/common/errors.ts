@@ -149,7 +149,8 @@ function readError(error: unknown): { message: string; causes: unknown[] } {
     const listed = hasMessage ? [cause, ...(Array.isArray(errors) ? errors.slice(0, MAX_CAUSES) : [])] : []
     const causes = listed.filter(each => each !== undefined && each !== null)
     if (hasMessage && (message.trim() !== '' || causes.length > 0)) return { message, causes }
-    return { message: error === Object(error) ? describeThrownObject(Object(error)) : messageOf(error), causes }
+    if (error !== Object(error)) return { message: messageOf(error), causes }
+    return { message: describeThrownObject(Object(error), isError(error)), causes }
   } catch {
     return { message: messageOf(error), causes: [] }
   }
