@@ -1,4 +1,4 @@
-import { findDeletion, findVersion, hides } from '../../common/deletions.js'
+import { findDeletion, findVersion, hides, isDeletion } from '../../common/deletions.js'
 import { reasonOf } from '../../common/errors.js'
 import { internalsOf } from '../../common/internals.js'
 import { findLatest } from '../../common/keys.js'
@@ -25,18 +25,15 @@ export async function readStandings(reader: WalBase<unknown>, indexes: readonly 
 /** A correction replaces the previous version of its key, so only the next one needs to be read. */
 async function standingOf(reader: WalBase<unknown>, index: number): Promise<Standing> {
   const { log } = internalsOf(reader)!
-  const { key, version, firstVersion } = (await firstStored(log, { from: index, to: index })) ?? {}
-  if (key === undefined) return { index }
-  const { keyIndex, firstIndex, committedIndex: lastIndex } = log
-  const [next, deletion] = await keyIndex.query(
-    () =>
-      [
-        findVersion(keyIndex, key, { firstIndex: index + 1, lastIndex }, 0),
-        findDeletion(keyIndex, key, { firstIndex, lastIndex }),
-      ] as const,
-  )
-  const successor = next === undefined ? undefined : await firstStored(log, { from: next, to: next })
-  const isDeleted = firstVersion === undefined && hides(deletion, index, version!)
+  const entry = await firstStored(log, { from: index, to: index })
+  if (entry?.key === undefined) return { index }
+  const { keyIndex, committedIndex: lastIndex } = log
+  const later = { firstIndex: index + 1, lastIndex }
+  const next = await keyIndex.query(() => findVersion(keyIndex, entry.key!, later, 0))
+  if (next === undefined) return { index }
+  const deletion = await keyIndex.query(() => findDeletion(keyIndex, entry.key!, later))
+  const successor = await firstStored(log, { from: next, to: next })
+  const isDeleted = !isDeletion(entry) && hides(deletion, index, entry.version!)
   return { index, replacedBy: successor?.replacesIndex === index ? next : undefined, isDeleted }
 }
 

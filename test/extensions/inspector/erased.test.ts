@@ -1,5 +1,6 @@
 import { expect, it } from 'vitest'
 import { readEntry, readRows, searchEntries } from '../../../src/extensions/inspector/entries.js'
+import { readStandings } from '../../../src/extensions/inspector/versions.js'
 import { openLog } from '../../helpers/open-log.js'
 
 it('lists entries without the erased ones, and tells those apart from missing ones', async () => {
@@ -12,4 +13,12 @@ it('lists entries without the erased ones, and tells those apart from missing on
   const [erased, , missing] = await readRows(wal, [1, 2, 3])
   expect([JSON.stringify(erased).includes('erased'), JSON.stringify(missing).includes('erased')]).toEqual([true, false])
   await expect(readEntry(wal, 1)).rejects.toMatchObject({ code: 'WAL_ERASED' })
+})
+
+it('marks an entry as deleted even if it has deleted earlier versions itself', async () => {
+  await using wal = await openLog()
+  for (const deletes of [undefined, 'earlier', 'earlier', 'key', undefined] as const)
+    await wal.append('state', { key: 'cart', deletes })
+  const deleted = (await readStandings(wal, [1, 2, 3, 4, 5])).filter(({ isDeleted }) => isDeleted)
+  expect(deleted.map(({ index }) => index)).toEqual([1, 2, 3])
 })
