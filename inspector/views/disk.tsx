@@ -35,6 +35,13 @@ export function Disk({ state, samples }: ViewProps) {
         <section class="card">
           <h2>Disk usage</h2>
           <Facts rows={facts} />
+          {segments.length > 0 && (full?.cause === 'limit' || state.retention?.maxBytes !== undefined) && (
+            <p class="dim" data-testid="limit-note">
+              The log is full before its size reaches retention.maxBytes. That limit also counts index files, rounds
+              each file up to whole blocks, and keeps room for the next write and for recovery. The heldBytes of a
+              warning also includes the index files and the rounding.
+            </p>
+          )}
         </section>
         <Plot
           title="Log size"

@@ -12,6 +12,8 @@ const MIB = 1 << 20
 export interface Done {
   text: string
   deletedName?: string
+  /** The listed name that still holds the entries. */
+  listedName?: string
   firstIndex?: number
 }
 
@@ -21,16 +23,37 @@ interface DialogProps {
   onClose: () => void
 }
 
+/**
+ * The listed name that would take the place of a deleted hold. The command deletes that name together with a consumer,
+ * but not with the hold of a follower's view, which several directories can have.
+ */
+function remainingName(
+  name: string,
+  listed: readonly string[],
+  { isWriter, consumers = [] }: State,
+): string | undefined {
+  const marks = consumers.filter(({ holdKind }) => holdKind === 'follower-view').map(mark => mark.name)
+  const viewOfMark = (mark: string) => mark.slice(0, mark.lastIndexOf('.'))
+  const isMark = marks.includes(name)
+  const reader = isMark ? viewOfMark(name) : name
+  const hasOtherDirectory = marks.some(other => other !== name && viewOfMark(other) === reader)
+  return listed.includes(reader) && !hasOtherDirectory && (isMark || isWriter) ? reader : undefined
+}
+
 export function DeleteDialog({ name, state, onDone, onClose }: DialogProps & { name: string }) {
   const plan = async (): Promise<Plan> => {
-    const { firstIndex, lastIndex, finished } = await get<Backlog>('delete', { consumer: name })
+    const { firstIndex, lastIndex, finished, listed } = await get<Backlog & { listed: string[] }>('delete', {
+      consumer: name,
+    })
+    const listedName = remainingName(name, listed, state)
+    const remaining = `The name '${listedName}' holds every entry for as long as retention.holdForConsumers lists it. Remove it there, and ${state.isWriter ? 'restart' : 'start'} the service.`
+    const deleted = `${name} was deleted.`
+    const done = listedName ? { text: `${deleted} ${remaining}`, listedName } : { text: deleted, deletedName: name }
+    const released = `It then no longer holds the entries from ${formatCount(firstIndex)} on, including any that are appended after this summary.`
     const backlog = plural(Math.max(0, lastIndex - firstIndex + 1 - finished), 'entry', 'entries')
     return {
-      summary: `${name} will be deleted with ${backlog} unprocessed. It then no longer holds the entries from ${formatCount(firstIndex)} on, including any that are appended after this summary.`,
-      apply: () =>
-        change('delete', { consumer: name, firstIndex }).then(() =>
-          onDone({ text: `${name} was deleted.`, deletedName: name }),
-        ),
+      summary: `${name} will be deleted with ${backlog} unprocessed. ${listedName ? `That frees nothing. ${remaining}` : released}`,
+      apply: () => change('delete', { consumer: name, firstIndex }).then(() => onDone(done)),
     }
   }
   return (
@@ -41,8 +64,8 @@ export function DeleteDialog({ name, state, onDone, onClose }: DialogProps & { n
       {...{ plan, onClose }}
     >
       <p>
-        Delete it only if it will never run again. If retention.holdForConsumers lists it, remove it there too, or it
-        holds the log again after the next start.
+        Delete it only if it will never run again. If retention.holdForConsumers lists it, also remove it there before
+        the next start of the service.
       </p>
       {state.consumers?.some(known => known.name === name && known.isView) && (
         <p class="warn">

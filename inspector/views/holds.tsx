@@ -1,12 +1,11 @@
 import { useEffect, useState } from 'preact/hooks'
 import type { HoldReport } from '../../src/engine/hold-advice.js'
-import { keepsLogFull } from '../../src/extensions/admin/held-space.js'
 import { Alert } from '../components.jsx'
 import { formatCount } from '../format.js'
 import type { State } from '../types.js'
 import { Confirmation } from './confirmation.jsx'
 import { DeleteDialog, type Done, TrimDialog } from './freeing-dialogs.jsx'
-import { useHolds } from './use-holds.js'
+import { isBlocking, useHolds } from './use-holds.js'
 
 /** Who keeps the log's entries, and what frees a full log. */
 export function Holds({ state }: { state: State }) {
@@ -18,14 +17,15 @@ export function Holds({ state }: { state: State }) {
   // A listed name holds the log again after a restart, and retention moves the start of the log.
   useEffect(() => {
     const isBack = holds?.some(({ name }) => name === done?.deletedName)
-    if (isBack || state.firstIndex! > (done?.firstIndex ?? Infinity)) setDone(undefined)
+    const isUnlisted = done?.listedName !== undefined && !holds?.some(({ name }) => name === done.listedName)
+    if (isBack || isUnlisted || state.firstIndex! > (done?.firstIndex ?? Infinity)) setDone(undefined)
   }, [answer])
   const close = () => {
     setDeleting(undefined)
     setTrimming(false)
     reload()
   }
-  const blocking = holds?.filter(hold => full && keepsLogFull(hold, state.segments?.[0], full.cause))
+  const blocking = holds?.filter(hold => isBlocking(hold, state))
   const hasError = ({ name }: HoldReport) =>
     state.consumers?.some(known => known.name === name && known.error && known.step !== 'passed')
   return (
@@ -94,12 +94,24 @@ function canDelete({ name, kind }: HoldReport, { isWriter, consumers = [] }: Sta
   return (kind === 'consumer' || kind === 'shipper') && (!isWriter || consumers.some(known => known.name === name))
 }
 
-function nextStep({ full, writer, segments = [] }: State, blocking: HoldReport[] | undefined): string {
+/** A stopped consumer does not run again by itself, and a listed name without a checkpoint can have no reader at all. */
+function resumeText({ consumers = [] }: State, blocking: readonly HoldReport[] = []): string {
+  const readers = blocking.filter(({ kind }) => kind === 'consumer' || kind === 'view')
+  const states = readers.map(({ name }) => consumers.find(known => known.name === name)?.state)
+  if (states.includes('stopped')) return 'A stopped reader stays stopped until you restart the service.'
+  if (states.includes(undefined))
+    return 'If you remove a name from retention.holdForConsumers, restart the service. Otherwise, writes resume by themselves.'
+  return 'Writes then resume by themselves.'
+}
+
+function nextStep(state: State, blocking: HoldReport[] | undefined): string {
+  const { full, writer, segments = [] } = state
   const isStopped = writer?.state === 'closed' || writer?.state === 'crashed'
-  const then = isStopped ? 'Then start the service.' : 'Writes then resume by themselves.'
+  const then = isStopped ? 'Then start the service.' : resumeText(state, blocking)
   // A log reads its options only when it is opened.
   const raise = `Or raise retention.maxBytes, and ${isStopped ? 'start' : 'restart'} the service.`
-  if (segments.length === 0) return `Get the slowest reader under Consumers running. ${then} ${raise}`
+  if (segments.length === 0)
+    return `Get the slowest reader under Consumers running, which takes a restart if it has stopped. ${then} ${raise}`
 
   const names = blocking?.map(({ label }) => label).join(' and ')
   const held = names

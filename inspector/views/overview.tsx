@@ -2,6 +2,7 @@ import { Alert, Facts } from '../components.jsx'
 import { formatBytes, formatCount, formatTime, plural } from '../format.js'
 import { Plot } from '../plot.jsx'
 import type { State, ViewProps } from '../types.js'
+import { currentReasons } from './reasons.js'
 
 export function Overview({ state, samples }: ViewProps) {
   const { stats, writer, verification } = state
@@ -28,7 +29,7 @@ export function Overview({ state, samples }: ViewProps) {
   ] as const
   return (
     <>
-      {state.reasons.map(reason => (
+      {currentReasons(state).map(reason => (
         <Alert key={reason}>{reason}</Alert>
       ))}
       {state.full && (

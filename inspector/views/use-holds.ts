@@ -1,6 +1,6 @@
 import { useEffect, useState } from 'preact/hooks'
 import type { HoldReport } from '../../src/engine/hold-advice.js'
-import { withReader } from '../../src/extensions/admin/held-space.js'
+import { keepsLogFull, withReader } from '../../src/extensions/admin/held-space.js'
 import { errorMessage, get } from '../api.js'
 import type { Consumer, State } from '../types.js'
 
@@ -8,7 +8,8 @@ import type { Consumer, State } from '../types.js'
 const REFRESH_MS = 10_000
 
 /** `holds` is undefined while they load, and for a follower on JetStream. `answer` changes with each response. */
-export function useHolds({ generation, firstIndex, writer, consumers = [] }: State) {
+export function useHolds(state: State) {
+  const { generation, firstIndex, writer, consumers = [] } = state
   const [result, setResult] = useState<{ holds?: HoldReport[]; error?: string }>({})
   const [reloads, setReloads] = useState(0)
   const reload = () => setReloads(count => count + 1)
@@ -30,9 +31,20 @@ export function useHolds({ generation, firstIndex, writer, consumers = [] }: Sta
   return {
     answer: result,
     error: result.error,
-    holds: result.holds?.map(hold => withReader(asView(hold, consumers), consumers)),
+    holds: result.holds?.map(hold => withRoutineStep(withReader(asView(hold, consumers), consumers), state)),
     reload,
   }
+}
+
+export function isBlocking(hold: HoldReport, { full, segments }: State): boolean {
+  return full !== undefined && keepsLogFull(hold, segments?.[0], full.cause)
+}
+
+/** Nobody knows whether the program of a saved state runs, so it needs no help until the log is full or reports it. */
+function withRoutineStep(hold: HoldReport, state: State): HoldReport {
+  const isSavedState = hold.kind === 'follower-view' || hold.kind === 'snapshot-store'
+  if (!isSavedState || isBlocking(hold, state) || state.reasons.some(reason => reason.includes(hold.label))) return hold
+  return { ...hold, step: 'It releases entries each time it saves.' }
 }
 
 /** The files have only the listed name of a reader that has stored nothing. Its running service knows if it is a view. */

@@ -94,7 +94,8 @@ it('does not ask to fix an error that a seek has passed', async () => {
   await wal.close()
   await change('consumers seek log b end')
   const advice = async () => (await problems('log')).at(-1).message
-  expect(await advice()).toContain("consumer 'a'. Fix the cause")
+  expect(await advice()).toMatch(/consumer 'a'. Fix the cause.*restart/)
+  expect((await problems('log')).at(-1).next).toContain('index files')
   await change('consumers seek log a 3')
   expect(await advice()).toContain("consumer 'a'. Get the reader running")
   expect((await problems('log'))[0]).toMatchObject({ kind: 'consumer', next: expect.stringContaining('A seek has') })

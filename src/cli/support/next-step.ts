@@ -21,7 +21,7 @@ const STEPS: Record<Problem['kind'], Step> = {
   paused: [FREE_SPACE, 'the-disk-is-full'],
   'disk-full': [FREE_SPACE, 'the-disk-is-full'],
   'max-bytes': [
-    'Release what holds the oldest entries, or restart with a larger maxBytes.',
+    'Release what holds the oldest entries, or restart with a larger maxBytes. That limit also counts index files and room for recovery, which the size above omits.',
     'the-log-has-reached-maxbytes',
   ],
   corrupt: ['Run "walrus-wal verify", which changes nothing.', 'a-segment-is-corrupt'],

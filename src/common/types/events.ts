@@ -51,6 +51,7 @@ export interface ClockStepInfo {
 export interface HeldInfo {
   /** The name of the consumer, or `'archive'` for a shipper. */
   consumer: string
+  /** Measured like `retention.maxBytes`. It includes index files, so it can exceed the `heldBytes` of `consumers()`. */
   heldBytes: number
   /** The size at which `whenFull` applies: `retention.maxBytes`, or less if the disk would be full first. */
   maxBytes: number

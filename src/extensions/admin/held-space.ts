@@ -29,7 +29,8 @@ export function withReader(hold: HoldReport, readers: readonly Reader[]): HoldRe
 }
 
 function stepOf({ state, lagEntries, step: failure }: Reader, { kind, step }: HoldReport): string {
-  if ((state === 'stopped' || state === 'retrying') && failure !== 'passed') return 'Fix the cause of its error.'
+  if (state === 'retrying') return 'Fix the cause of its error.'
+  if (state === 'stopped' && failure !== 'passed') return 'Fix the cause of its error, and then restart the service.'
   if (lagEntries === 0) return 'It is at the end of the log.'
   if (state !== 'running' || (kind !== 'consumer' && kind !== 'view')) return step
   if (kind === 'consumer') return 'It is running, and releases entries as it processes them.'

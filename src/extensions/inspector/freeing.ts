@@ -1,9 +1,13 @@
 // The changes that free a full log. Each has a preview, and is refused if it would do anything else.
 
+import { listFiles } from '../../checkpoints/checkpoint-directory.js'
+import { LISTED, markedNames } from '../../checkpoints/marks.js'
 import { holdKind } from '../../common/hold-kind.js'
 import { internalsOf } from '../../common/internals.js'
+import { listedConsumers } from '../../common/options.js'
 import { type HoldReport, reportHolds } from '../../engine/hold-advice.js'
 import { readHolds } from '../../file-backend/retention/stored-holds.js'
+import { CONSUMERS_NAME } from '../../segments/model/name.js'
 import { type Backlog, backlogOf } from '../admin/consumer-changes.js'
 import type { TrimOptions, TrimReport } from '../admin/trim.js'
 import { assertCanChange, type ChangeConfig } from './changes.js'
@@ -20,14 +24,21 @@ export async function listHolds({ fs, reader }: InspectedLog): Promise<{ holds: 
   return { holds: reportHolds(own.list('trim')) }
 }
 
-export async function previewDeletion(config: ChangeConfig, name: string): Promise<Backlog> {
+export async function previewDeletion(config: ChangeConfig, name: string): Promise<Backlog & { listed: string[] }> {
   await assertCanChange(config)
   const { log } = config
   // A name in retention.holdForConsumers that has never run has only a hold.
   const isNamed = (known: { name: string }) => known.name === name
   const exists = (await log.consumers()).some(isNamed) || (await listHolds(log)).holds?.some(isNamed)
   if (!exists || holdKind(name) === 'view') throw new HttpError(404, `There is no consumer '${name}'.`)
-  return backlogOf(log.reader, name)
+  return { ...(await backlogOf(log.reader, name)), listed: await listedNames(log) }
+}
+
+/** The names in `retention.holdForConsumers`. A follower on JetStream knows none. */
+async function listedNames({ fs, reader }: InspectedLog): Promise<string[]> {
+  const { retention } = internalsOf(reader)!.consumers
+  if (retention !== undefined) return [...listedConsumers(retention)]
+  return fs === undefined ? [] : markedNames(await listFiles(fs, `${reader.directory}/${CONSUMERS_NAME}`), LISTED)
 }
 
 export async function deleteConsumer(config: ChangeConfig, name: string, shownIndex: number): Promise<void> {

@@ -1,6 +1,20 @@
-import { expect, it } from 'vitest'
-import { openWal, text } from '../../../src/index.js'
-import { click, closedLog, createLog, expectText, inspect, inspectFromOutside, page, startService } from './browser.js'
+import { once } from 'node:events'
+import { firstValueFrom } from 'rxjs'
+import { expect, it, onTestFinished } from 'vitest'
+import { followWal, openWal, text } from '../../../src/index.js'
+import { scanLog } from '../../../src/rxjs.js'
+import { scratch } from '../../helpers/inspector.js'
+import {
+  click,
+  closedLog,
+  createLog,
+  expectText,
+  inspect,
+  inspectFromOutside,
+  openView,
+  page,
+  startService,
+} from './browser.js'
 
 async function previewSeek(to: string): Promise<void> {
   await click('Seek mailer')
@@ -148,3 +162,44 @@ it('shows a shortened error with an ellipsis, and beside its buttons on a phone'
     expect(x + width).toBeLessThanOrEqual(360)
   }
 })
+
+it.each(['service', 'command'])(
+  'says what frees a log that a listed view and a consumer hold, in the %s',
+  async host => {
+    const { directory, remove } = scratch()
+    const retention = { maxBytes: 1 << 18, holdForConsumers: ['report', 'billing'] }
+    const wal = await openWal(`${directory}/log`, { encoding: text(), retention })
+    onTestFinished(() => wal.close().finally(remove))
+    await wal.consumer('api').checkpoint(await wal.append('first'))
+    await expect(wal.consumer('billing').run(() => Promise.reject(new Error('refused')))).rejects.toThrow()
+    const follower = await followWal(wal.directory, { encoding: text() })
+    const view = { initial: () => 0, evolve: () => 0, revision: 1, directory: `${directory}/report` }
+    await firstValueFrom(scanLog(follower, 'report', view))
+    await follower.close()
+    const mark = wal.consumers().find(({ holdKind }) => holdKind)!.name
+
+    await (host === 'service' ? inspect(wal, 'consumers') : inspectFromOutside(wal.directory))
+    await expectText(page.locator('.stacking tbody th').first()).toContain('billing')
+    await openView('disk')
+    await expectText(`hold-${mark}`).not.toContain('deleteConsumer')
+    const paused = once(wal, 'pause')
+    const append = () => wal.append('x'.repeat(8192)).catch(() => undefined)
+    while (wal.status === 'open') await Promise.race([append(), paused])
+    await expectText(`hold-${mark}`).toContain('deleteConsumer')
+    await expectText('hold-billing').toContain('restart')
+    await expectText('next-step').not.toContain('by themselves')
+    await expectText('limit-note').toContain('index files')
+
+    await wal.consumer('billing').seek(2)
+    if (host === 'command') await wal.close()
+    await expectText('writer').toContain(wal.status)
+    await click(`Delete ${mark}`)
+    await click('Continue')
+    await expectText('effect').toMatch(/frees nothing.*'report'.*holdForConsumers/)
+    await click('Confirm deletion')
+    await expectText('hold-report').toContain('keeps the log full')
+    await expectText('confirmation').toContain('holdForConsumers')
+    await openView('overview')
+    await expectText(page.locator('main.overview')).toContain('has skipped the entry')
+  },
+)
