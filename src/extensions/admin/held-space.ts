@@ -17,7 +17,7 @@ export function keepsLogFull(hold: HoldReport, oldest: SegmentInfo | undefined, 
   return oldest.sealed || (hold.kind !== 'view' && oldest.bytes >= FULL_BELOW_BYTES)
 }
 
-type Reader = Pick<InspectedConsumer, 'name' | 'isProjection' | 'holdKind' | 'state' | 'lagEntries'> & {
+type Reader = Pick<InspectedConsumer, 'name' | 'isProjection' | 'holdKind' | 'state' | 'lagEntries' | 'stalledMs'> & {
   step?: FailureStep
 }
 
@@ -28,11 +28,12 @@ export function withReader(hold: HoldReport, readers: readonly Reader[]): HoldRe
   return { ...hold, label: reader.isProjection ? `view '${hold.name}'` : hold.label, step: stepOf(reader, hold) }
 }
 
-function stepOf({ state, lagEntries, step: failure }: Reader, { kind, step }: HoldReport): string {
+function stepOf({ state, lagEntries, stalledMs, step: failure }: Reader, { kind, step }: HoldReport): string {
   if (state === 'retrying') return 'Fix the cause of its error.'
   if (state === 'stopped' && failure !== 'passed') return 'Fix the cause of its error, and then restart the service.'
   if (lagEntries === 0) return 'It is at the end of the log.'
   if (state !== 'running' || (kind !== 'consumer' && kind !== 'view')) return step
+  if (kind === 'consumer' && stalledMs !== undefined) return 'It has stalled. Find out what its handler waits for.'
   if (kind === 'consumer') return 'It is running, and releases entries as it processes them.'
   return `It is running, and releases entries when it saves. If it does not, look for "snapshot postponed" in the logger's output.`
 }
