@@ -121,6 +121,22 @@ it('passes a record to onInvalid if the revision of its stored copy has no order
   expect(wal.lastIndex).toBe(2)
 })
 
+it.each([
+  ['2026-02-31 23:59:59.1234567891', 2],
+  ['2026-13-01', 1],
+  ['2026-03-02T06:60:00Z', 1],
+])('stores the revision %s only if a correction can be compared with it', async (revision, lastIndex) => {
+  const wal = track(await openMemoryWal({ encoding: json<Row>() }))
+  await importRows(wal, [row('a', revision, 100), row('a', '2030-01-01', 200)], { onInvalid() {} })
+  expect([wal.lastIndex, (await wal.get(lastIndex)).data.cents]).toEqual([lastIndex, 200])
+})
+
+it('skips a new record that its newestBy has just appended', async () => {
+  const wal = track(await openMemoryWal({ encoding: json<Row>() }))
+  const newestBy = (record: Row) => wal.lastIndex || wal.submit(record, { key: 'a' })
+  expect(await importRows(wal, [row('a', 1, 100)], { newestBy })).toMatchObject({ skippedChunks: 1 })
+})
+
 it('compares a record with an entry that has the spelling digest of 0.4.0', async () => {
   const wal = await simulatedFixtures()().openAs(json<Row>())
   await wal.append(row('a', 1, 100), { key: 'a', headers: { 'walrus-spelling': 'AAAAAAAA' } })
@@ -140,6 +156,13 @@ describe('an id of several parts', () => {
       expect(await wal.get(2)).toMatchObject({ key: JSON.stringify(id), replacesIndex: 1 })
     },
   )
+
+  it('may be the key of an entry from another log, also with null', async () => {
+    const [source, target] = [await open(), await open()]
+    await importRows(source, CORRECTED, { uniqueBy: ({ id }: Row) => [id, null] })
+    await pipeline(source.replay(), target.writable({ ...correcting, input: 'entry', uniqueBy: ({ key }) => key! }))
+    expect(totalOf(await target.replay().toArray())).toBe(307)
+  })
 
   it('may be a string with null that JSON.stringify() has not written', async () => {
     expect(await importRows(await open(), [row('["FR", null]', 1, 1)])).toMatchObject({ committedEntries: 1 })

@@ -38,6 +38,9 @@ interface Revision {
 export type Order = 'older' | 'equal' | 'newer'
 
 const NO_VALUE = -Infinity
+/** Common times that parseTime() accepts. A match costs a new record far less than parsing. */
+const VALID_TIME =
+  /^\d{4}-(?:0[1-9]|1[0-2])-(?:0[1-9]|[12]\d|3[01])(?:[T ](?:[01]\d|2[0-3])(?::[0-5]\d){2}(?:\.\d+)?Z?)?$/
 /** A clock that the schema has read during an append is at most this far behind. */
 const MAX_ENCODING_MS = 1000
 
@@ -64,7 +67,9 @@ export class NewestBy {
   /** Whether a later record can be compared with this new one. */
   isComparable(offer: Offer): boolean {
     const isReadAsWritten = this.readsDataOnly && !offer.isConverted
-    return (isReadAsWritten && this.#tryOn(offer.data) !== undefined) || this.#revisionOf(offer, 1) !== undefined
+    const given = isReadAsWritten ? this.#tryOn(offer.data) : FAILED
+    if (typeof given === 'string' && VALID_TIME.test(given)) return true
+    return (toRevision(given) ?? this.#revisionOf(offer, 1)) !== undefined
   }
 
   /** Says how the record compares with a `stored` one of its key. */
@@ -109,7 +114,7 @@ export class NewestBy {
     trialOf(offer.payload)?.(metadata)
     const revision = this.#read(offer.payload, metadata)
     if (revision === undefined || !offer.isConverted) return revision
-    const own = this.#tryOn(offer.data)?.value ?? NO_VALUE
+    const own = toRevision(this.#tryOn(offer.data))?.value ?? NO_VALUE
     if (Number(own) === Number(revision.value)) return revision
 
     // The schema has filled, renamed or converted the revision. It may read the clock for only one kind of record.
@@ -135,9 +140,8 @@ export class NewestBy {
   }
 
   /** For a record that no reader would get. The function need not accept it, so an exception counts as no result. */
-  #tryOn(record: unknown): Revision | undefined {
-    const revision = attempt(() => this.#call(sourceValue(record)))
-    return revision === FAILED ? undefined : (revision as Revision | undefined)
+  #tryOn(record: unknown): unknown {
+    return attempt(() => this.#call(sourceValue(record)))
   }
 
   #read(payload: Uint8Array, entry: EntryMetadata): Revision | undefined {
@@ -150,12 +154,12 @@ export class NewestBy {
   }
 
   #decode(payload: Uint8Array, entry: EntryMetadata): Revision | undefined {
-    return this.#call(decodeData(this.#log.encoding, Buffer.from(payload), entry.index, entry))
+    return toRevision(this.#call(decodeData(this.#log.encoding, Buffer.from(payload), entry.index, entry)))
   }
 
-  #call(record: unknown): Revision | undefined {
+  #call(record: unknown): unknown {
     const newestBy = this.#newestBy
-    return toRevision(refusePromise('newestBy', newestBy(record as never)))
+    return refusePromise('newestBy', newestBy(record as never))
   }
 }
 
@@ -167,6 +171,7 @@ function isCurrentTime(revision: Revision): boolean {
 }
 
 function toRevision(given: unknown): Revision | undefined {
+  if (given === FAILED) return undefined
   // A row that was never changed often has no value.
   if (given == null || given === '') return { value: NO_VALUE, isTime: false }
   if (typeof given === 'bigint' || Number.isFinite(given)) return { value: given as number | bigint, isTime: false }
