@@ -60,7 +60,7 @@ const RULES = {
     mark: 'view',
     label: name => `view '${viewOfMark(name)}' of a follower (hold '${name}')`,
     step: name =>
-      `Run that view, so that it saves. Only if its directory is gone or retired, call deleteConsumer('${name}'), or run "walrus-wal consumers delete <log> ${name}". If no other directory has that view, also remove it from retention.holdForConsumers.`,
+      `Run that view, so that it saves. Only if its directory is gone or retired, call deleteConsumer('${name}'), or stop the writer and run "walrus-wal consumers delete <log> ${name}". If no other directory has that view, also remove it from retention.holdForConsumers, and restart.`,
   },
   /** The checkpoint that the writer's shipper leaves behind. */
   shipper: {
@@ -91,7 +91,7 @@ const RULES = {
     stops: [...UNFORCED, 'forcedTrim'],
     label: name => `snapshot store '${name}'`,
     step: name =>
-      `The state in ${name} cannot be recovered without the entries after its newest usable snapshot. Let its program save a newer one. Only if that state is no longer needed, move ${name} out of the log.`,
+      `The state in ${name} cannot be recovered without the entries after its newest usable snapshot. Let its program save a newer one. Only if that state is no longer needed, move ${name} out of the log. If retention.holdForConsumers lists it, then remove it there too, and restart.`,
   },
   /** aggregates(). Its log cannot have retention, and compact() erases only what a key has deleted. */
   'event-store': {

@@ -339,7 +339,8 @@ export interface AppendableWal<out T, in In = T> extends ReadableWal<T> {
   writable(options?: StreamInputOptions<In, T>): WalWritable
   /**
    * Resolves once the consumer `name` has processed entry `index`. Keeps waiting while that consumer does not exist yet.
-   * On a shared log, it waits for the owner's consumer, across takeovers.
+   * On a shared log, it waits for the owner's consumer, across takeovers. If only followers have a view of that name, it
+   * waits until each of those that holds entries has saved that one.
    * @throws `WAL_TIMEOUT` after `options.timeoutMs`, the error that stopped the consumer, `WAL_FAILED`, `WAL_CLOSED`, or
    * the signal's reason.
    */

@@ -626,6 +626,18 @@ describe('a saved state without a checkpoint', () => {
     running.unsubscribe()
   })
 
+  test("waitForProcessed() waits for every directory of a follower's view", async () => {
+    const { wal, query } = await setUpStates()
+    const wait = (name: string) => wal.waitForProcessed(name, 2, { timeoutMs: 1 })
+    await query({ directory: '/slow' })
+    await wal.append('second')
+    await query()
+    await wait(wal.consumers().find(({ lagEntries }) => lagEntries === 0)!.name)
+    await expect(wait(HOLD)).rejects.toMatchObject({ code: 'WAL_TIMEOUT' })
+    await query({ directory: '/slow' })
+    await Promise.all([HOLD, 'daily'].map(wait))
+  })
+
   test('a copy of a directory leaves the hold of the original', async () => {
     const { fileSystem, wal, query, heldAfter } = await setUpStates()
     await query()
