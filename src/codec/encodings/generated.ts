@@ -121,6 +121,14 @@ export function mayBeFromClock(value: unknown): boolean {
 const SECOND_MS = 1000
 const MINUTE_MS = 60_000
 const UNITS_MS = [1, SECOND_MS, MINUTE_MS, 60 * MINUTE_MS, 24 * 60 * MINUTE_MS]
+const MAX_EXPIRY_SECONDS = 2 * 366 * 24 * 3600
+
+/** Waits until a clock would give other `values`. An expiry in seconds looks constant until the next second. */
+export function waitForClockOf(values: readonly unknown[]): void {
+  const now = Date.now() / SECOND_MS
+  const mayBeExpiry = values.some(value => typeof value === 'number' && Math.abs(value - now) < MAX_EXPIRY_SECONDS)
+  waitForClock(mayBeExpiry ? SECOND_MS : undefined)
+}
 
 /** Whether the value is `now`, cut to a unit. It may be in seconds, in milliseconds, or a date in UTC or local time. */
 function isTimeOf(now: number, value: unknown): boolean {

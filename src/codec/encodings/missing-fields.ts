@@ -1,10 +1,8 @@
 /* An entry of another release can lack a field that today's schema promises. One that this schema has written lacks nothing. */
 
 import type { EntryMetadata, StandardSchema } from '../../common/types/entries.js'
-import { systemClock } from '../../util/clock.js'
 import { isObject } from '../../util/plain-object.js'
-import { waitForClock } from './conversion.js'
-import { mayBeFromClock } from './generated.js'
+import { mayBeFromClock, waitForClockOf } from './generated.js'
 import { createWalk, isLeaf, type OnField, type SchemaNode, type Walk } from './json-schema.js'
 import { asJson, attempt, copyOf, differences, isContainer, isSame, valueAt } from './json-tree.js'
 
@@ -94,17 +92,10 @@ function isAsRead({ default: value, type }: SchemaNode): boolean {
 
 /** A random choice between two values looks constant once in a million starts. */
 const CONVERSIONS = 20
-const SECOND_MS = 1000
-const MAX_EXPIRY_SECONDS = 2 * 366 * 24 * 3600
 
 /** Each conversion runs the functions that generate defaults. */
 function nodesThatChange(root: SchemaNode, schema: StandardSchema<unknown>, values: unknown[]): Set<unknown> {
-  // An expiry in seconds looks constant until the next second.
-  const nowSeconds = systemClock.now() / SECOND_MS
-  const mayBeExpiry = values.some(
-    value => typeof value === 'number' && Math.abs(value - nowSeconds) < MAX_EXPIRY_SECONDS,
-  )
-  waitForClock(mayBeExpiry ? SECOND_MS : undefined)
+  waitForClockOf(values)
   const paths = Array.from({ length: CONVERSIONS }, () => differences(root, outputWithDefaults(schema))).flat()
   return new Set(paths.flatMap(path => path.map((key, i) => key === 'default' && valueAt(root, path.slice(0, i)))))
 }
