@@ -127,7 +127,9 @@ it('lets a running follower find the erased keys that a restore has brought back
   for (const name of fs.listSync('/backup')) fs.place(`${directory}/${name}`, fs.contents(`/backup/${name}`))
   await using restored = await openLog(fs)
   await restored.append('x', { key: 'key-5' })
-  await (internalsOf(follower)!.log as FollowLog<string>).refresh()
+  // A writer publishes its watermark a moment after it acknowledges a commit.
+  const log = internalsOf(follower)!.log as FollowLog<string>
+  await expect.poll(() => log.refresh().then(() => follower.committedIndex)).toBe(restored.committedIndex)
   expect([await follower.version('key-5'), await follower.version('key-1')]).toEqual([1, 1])
 })
 
