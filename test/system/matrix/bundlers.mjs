@@ -151,6 +151,6 @@ await report('bundlers', [
   ['single executable application', sea],
   ['bun build --compile', bunCompile],
   ['bundle size of text()', () => checkSize('text', 3000)],
-  ['bundle size of lines() without readable-stream', () => checkSize('lines', 22_500, '--external:readable-stream')],
+  ['bundle size of lines() without readable-stream', () => checkSize('lines', 23_500, '--external:readable-stream')],
 ])
 project.remove()

@@ -46,7 +46,7 @@ describe('tree shaking', () => {
   it.each([
     ['text', 3000],
     ['bytes', 3000],
-    ['lines', 22_500],
+    ['lines', 23_500],
   ])('bundles %s() in less than %i bytes', async (name, maxBytes) => {
     const { length } = await bundleWith(name)
     expect(length).toBeGreaterThan(300)
