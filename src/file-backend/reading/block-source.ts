@@ -62,7 +62,7 @@ interface WindowScan extends ReadRequest {
  */
 export class BlockSource {
   readonly #side: ReadSide
-  readonly #reader: WindowReader
+  #windows: WindowReader | undefined
   readonly #plan: ReadPlan
   #nextBytes: number
   #segment: Segment | undefined
@@ -79,9 +79,14 @@ export class BlockSource {
 
   constructor(side: ReadSide, plan: ReadPlan) {
     this.#side = side
-    this.#reader = new WindowReader(side, plan.reusesBuffers)
     this.#plan = plan
     this.#nextBytes = Math.min(sizes.firstWindowBytes, plan.targetBytes)
+  }
+
+  /** Created at the first read, because a tail that keeps up reads no file. */
+  get #reader(): WindowReader {
+    this.#windows ??= new WindowReader(this.#side, this.#plan.reusesBuffers)
+    return this.#windows
   }
 
   /**
@@ -150,7 +155,7 @@ export class BlockSource {
 
   /** Releases the current window. */
   release(): void {
-    this.#reader.release()
+    this.#windows?.release()
   }
 
   /** Discards buffered and in-flight reads. */
@@ -163,7 +168,7 @@ export class BlockSource {
   restart(position?: ScanPosition): void {
     this.#scan = this.#run = undefined
     this.#resumeAt = position
-    this.#reader.reset()
+    this.#windows?.reset()
   }
 
   /** Where the scan has stopped, for `restart()` of another source. */
@@ -306,7 +311,7 @@ export class BlockSource {
   async #fallBackToScan({ index }: RunStart, { segment }: ReadRequest): Promise<void> {
     const generation = this.#generation
     this.#run = undefined
-    this.#reader.reset()
+    this.#windows?.reset()
     const scan = await this.#scanFrom(segment, index)
     if (generation === this.#generation) this.#scan = scan
   }
