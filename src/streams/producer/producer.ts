@@ -18,6 +18,7 @@ import type {
 } from '../../common/types/write-streams.js'
 import { invalidOption } from '../../common/validate.js'
 import { awaitedLater } from '../../util/promises.js'
+import { tryGet } from '../../util/try-get.js'
 import { inputOf, producerOnSharedLog } from '../input/input.js'
 import { REMEDIES, type SplitterOptions } from '../input/line-splitter.js'
 import { checksumChunk, checksummedEntries, checksumPayload } from './input-checksum.js'
@@ -223,7 +224,7 @@ class StreamProducer<In, Result> {
   appendNumbered(
     entries: readonly EntryInput<In>[],
     { verify = true }: ProducerChecks,
-    encoded: Encoded = this.#encode(entries),
+    encoded: Encoded = encodeEntries(this.#log, entries),
     rotationValue?: RotationValue,
   ): Result | undefined {
     const stored = this.#stored
@@ -272,7 +273,7 @@ class StreamProducer<In, Result> {
     if (verify && this.#isUnconfirmed && !stored!.isEmpty)
       throw this.#otherHistory(`the input went from ${last!.sequence} to ${sequence} without it`)
     this.#isUnconfirmed = false
-    const encoded = given ?? this.#encode(entries)
+    const encoded = given ?? encodeEntries(this.#log, entries)
     const batchChecksum = verify ? this.#checksum(entries, encoded, 0) : undefined
     const producer = { id: this.#id, sequence, batchChecksum, contiguous }
     return this.#log.writer.admission.acceptEncoded(encoded, { producer, lease: this.#lease, rotationValue })
@@ -283,18 +284,14 @@ class StreamProducer<In, Result> {
     this.#isUnconfirmed = verify && sequence < storedSequence
     if (sequence < storedSequence) this.#skipped.add(sequence, verify ? this.#tryChecksum(entries, given) : undefined)
     const isComparable = verify && sequence === storedSequence && batchChecksum !== undefined
-    if (isComparable && this.#checksum(entries, this.#encode(entries), 0) !== batchChecksum)
+    if (isComparable && this.#checksum(entries, encodeEntries(this.#log, entries), 0) !== batchChecksum)
       throw this.#otherHistory('the input has other entries at that sequence', entries)
     this.skippedChunks++
   }
 
   /** A rerun may skip a chunk that the encoding no longer accepts. */
   #tryChecksum(entries: readonly EntryInput<In>[], given: Encoded | undefined): number | undefined {
-    try {
-      return this.#checksum(entries, given ?? this.#encode(entries), 0)
-    } catch {
-      return undefined
-    }
+    return tryGet(() => this.#checksum(entries, given ?? encodeEntries(this.#log, entries), 0))
   }
 
   get #reader(): LogReader<unknown> {
@@ -324,14 +321,6 @@ class StreamProducer<In, Result> {
     this.#lease.release()
   }
 
-  #encode(entries: readonly EntryInput<In>[]): EntryInput<Uint8Array>[] {
-    const size = new BatchSize(this.#log.writer.builder)
-    const { admission } = this.#log.writer
-    return entries.map(entry =>
-      inputOf(size.add(admission.encode(entry.data), entry.headers), entry.expectedVersion, entry),
-    )
-  }
-
   #checksum(inputs: readonly EntryInput<In>[], encoded: readonly EntryInput<Uint8Array>[], previous: number): number {
     return checksumChunk(checksummedEntries(this.#log.encoding, inputs, encoded), previous)
   }
@@ -339,6 +328,14 @@ class StreamProducer<In, Result> {
   #otherHistory(problem: string, differing?: readonly EntryInput<In>[]): WalError {
     return otherHistory(this.#stored!, this.#wording, problem, differing)
   }
+}
+
+export function encodeEntries<In>({ writer }: ProducerLog<In, unknown>, entries: readonly EntryInput<In>[]): Encoded {
+  const { admission, builder } = writer
+  const size = new BatchSize(builder)
+  return entries.map(entry =>
+    inputOf(size.add(admission.encode(entry.data), entry.headers), entry.expectedVersion, entry),
+  )
 }
 
 /** What `sequence` and `rotateBy` receive for a chunk. */

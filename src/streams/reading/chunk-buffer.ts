@@ -2,7 +2,7 @@ import type { DroppedEntries, ReaderBuffer } from '../../common/backend/cursor.j
 import type { Entry } from '../../common/types/entries.js'
 import type { Chunk } from '../../common/types/reading.js'
 
-const EMPTY_CHUNK: Chunk<never> = Object.freeze(Object.assign([], { firstIndex: 0, lastIndex: 0 }))
+export const EMPTY_CHUNK: Chunk<never> = Object.freeze(Object.assign([], { firstIndex: 0, lastIndex: 0 }))
 
 /** The entries that an iterator or a stream has read but not yet returned. */
 export class ChunkBuffer<T> implements ReaderBuffer<T> {

@@ -5,8 +5,7 @@ import type { History } from '../../common/history.js'
 import { isWorking } from '../../common/status.js'
 import type { Chunk } from '../../common/types/reading.js'
 import { awaitedLater } from '../../util/promises.js'
-
-const NO_ENTRIES: Chunk<never> = Object.freeze(Object.assign([], { firstIndex: 0, lastIndex: 0 }))
+import { EMPTY_CHUNK } from './chunk-buffer.js'
 
 export interface SourceOptions<T> extends CursorOptions<T> {
   /** Replaces `from`. The read continues after this position. */
@@ -109,6 +108,6 @@ export class DeferredCursor<T, R> implements LogCursor<T> {
       })
     this.#hasStarted = true
     if (this.#closed?.reason !== undefined) throw this.#closed.reason
-    return this.#closed === undefined ? NO_ENTRIES : undefined
+    return this.#closed === undefined ? EMPTY_CHUNK : undefined
   }
 }

@@ -4,7 +4,6 @@ import { jsonChecker } from '../../codec/encodings/plain-json.js'
 import { repeatsName } from '../../codec/encodings/repeated-name.js'
 import type { RotationValue } from '../../common/backend/admission.js'
 import type { Log } from '../../common/backend/log.js'
-import { BatchSize } from '../../common/batch-limits.js'
 import { isError, WalError } from '../../common/errors.js'
 import type { Encoding } from '../../common/types/entries.js'
 import type { BatchChunk, LinesOptions, StreamInputOptions, StreamReport } from '../../common/types/write-streams.js'
@@ -21,7 +20,7 @@ import { RECORD_ERRORS, recordError } from '../input/record-error.js'
 import { assertBatchFits } from '../input/unstorable.js'
 import { VerbatimSplitter } from '../input/verbatim-splitter.js'
 import { type Callback, destroyedError, settle } from '../node/lifecycle.js'
-import { type Encoded, type ProducerLog, StreamProducers } from '../producer/producer.js'
+import { type Encoded, encodeEntries, type ProducerLog, StreamProducers } from '../producer/producer.js'
 import { expectLine } from './expected-appends.js'
 import { type PacedLog, type Pacing, WithBackpressure, WithoutBackpressure } from './pacing.js'
 import { checkedRotateBy, type RotateBy } from './rotate-by.js'
@@ -237,10 +236,6 @@ export abstract class Appender<In, Result> {
     else this.#interruption ??= error
   }
 
-  get isWaiting(): boolean {
-    return this.pacing.isWaiting
-  }
-
   get report(): StreamReport {
     return { ...this.commits.totals, skippedChunks: this.uniqueBy?.repeats ?? this.producers.skippedChunks }
   }
@@ -347,7 +342,8 @@ export abstract class Appender<In, Result> {
     let encoded: Encoded
     try {
       batch = this.#toBatch(chunk)
-      encoded = this.#encodeStorable(batch)
+      encoded = encodeEntries(this.#log, batch.entries)
+      assertBatchFits(encoded, batch.producer?.id ?? this.#producerId, this.#log.writer.builder.sizeLimits)
     } catch (error) {
       this.divert(error, chunk)
       return true
@@ -379,17 +375,6 @@ export abstract class Appender<In, Result> {
 
   #toBatch(chunk: unknown): BatchChunk<In> {
     return toBatch<In>(this.call, chunk, this.#options)
-  }
-
-  /** Encodes a batch, and throws if the log cannot store it. */
-  #encodeStorable({ entries, producer }: BatchChunk<In>): Encoded {
-    const size = new BatchSize(this.#log.writer.builder)
-    const encoded = entries.map(entry => ({
-      ...entry,
-      data: size.add(this.#log.writer.admission.encode(entry.data), entry.headers),
-    }))
-    assertBatchFits(encoded, producer?.id ?? this.#producerId, this.#log.writer.builder.sizeLimits)
-    return encoded
   }
 }
 
