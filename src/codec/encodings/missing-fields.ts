@@ -34,7 +34,7 @@ const LIBRARY_OPTIONS: Record<string, object> = {
 }
 
 /** The result promises nothing if the schema's library lacks Standard JSON Schema, or cannot convert this schema. */
-export function outputOf(schema: StandardSchema<unknown>): SchemaNode {
+function outputOf(schema: StandardSchema<unknown>): SchemaNode {
   const { jsonSchema, vendor } = schema['~standard'] as {
     vendor: string
     jsonSchema?: { output(options: object): unknown }

@@ -12,6 +12,7 @@ import { assertHasAcknowledged } from '../../engine/errors.js'
 import { pushAll } from '../../util/arrays.js'
 import { systemClock } from '../../util/clock.js'
 import { settled } from '../../util/promises.js'
+import { tryGet } from '../../util/try-get.js'
 import { keepView } from '../projections/keep-view.js'
 import { isLostView, type ViewTraces } from '../projections/lost-view.js'
 import { projectRules, tablesRule } from '../projections/project-options.js'
@@ -192,12 +193,8 @@ export function readModel<T>(wal: ReadableWal<T>, name: string, options: ReadMod
  * database that was lost.
  */
 function reportExistingCheckpoint({ log, consumers, logger = defaultLogger }: WalInternals, name: string): boolean {
-  let index: number | undefined
-  try {
-    index = consumers.checkpointIndex(name, undefined)
-  } catch {
-    // An unusable checkpoint has no place to go back to.
-  }
+  // An unusable checkpoint has no place to go back to.
+  const index = tryGet(() => consumers.checkpointIndex(name, undefined))
   if (!index) return false
   const error = `That is expected if its database was replaced. If another consumer has this name, it will miss entries: stop the program, rename the read model, and call seek(${index + 1}) on that consumer once. See walrus-wal/docs/guides/sqlite.md#names-and-tables`
   logger.warn({ log: log.name, consumer: name, error }, 'a new read model takes over an existing checkpoint')
