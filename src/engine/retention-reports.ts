@@ -64,24 +64,18 @@ export class RetentionReports {
   }
 
   /**
-   * Reports a hold that has grown. `maxBytes` is the space that the log can use. `onlyPauses` says that using it up
-   * neither drops entries nor fills the disk.
+   * Reports a hold that has grown. For any other, it warns once if the last report was routine, and the hold has stalled
+   * since. `maxBytes` is the space that the log can use. `onlyPauses` says that using it up neither drops entries nor fills
+   * the disk.
    */
-  held(hold: Hold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
-    this.#noteIfStalled(hold)
-    this.#logHeld(hold, heldBytes, maxBytes, onlyPauses)
+  held(hold: Hold, heldBytes: number, maxBytes: number, onlyPauses: boolean, hasGrown: boolean): void {
+    if (heldBytes === 0) return
+    const isStalled = !this.#isRoutine(hold)
+    if (isStalled && hold.stateName && this.#options?.whenFull === 'pause') this.#stalled.push(hold)
+    if (hasGrown || (isStalled && this.#unwarned.has(hold.name))) this.#logHeld(hold, heldBytes, maxBytes, onlyPauses)
+    if (!hasGrown) return
     this.#publisher.publishEvent('held', { consumer: hold.name, heldBytes, maxBytes })
     hold.reader?.onHeld?.({ heldBytes, maxBytes })
-  }
-
-  /** For a hold that has not grown. Warns once if its last report was routine, and it has stalled since. */
-  stillHeld(hold: Hold, heldBytes: number, maxBytes: number, onlyPauses: boolean): void {
-    this.#noteIfStalled(hold)
-    if (this.#unwarned.has(hold.name) && !this.#isRoutine(hold)) this.#logHeld(hold, heldBytes, maxBytes, onlyPauses)
-  }
-
-  #noteIfStalled(hold: Hold): void {
-    if (hold.stateName && this.#options?.whenFull === 'pause' && !this.#isRoutine(hold)) this.#stalled.push(hold)
   }
 
   /** A saved state has no stall timer, so health() reports it by what it holds. */

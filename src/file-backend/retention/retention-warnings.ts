@@ -40,10 +40,12 @@ export class RetentionWarnings {
       const reportedBytes = reported.get(hold.reader ?? hold.name) ?? 0
       const neededBytes = this.#sealedBytesFrom(segments, hold.neededFrom)
       const isLarge = neededBytes >= maxBytes / 2
-      const heldBytes = isLarge ? neededBytes : this.#sizeOf(expired.filter(({ lastIndex }) => lastIndex >= hold.heldFrom))
+      const heldBytes = isLarge
+        ? neededBytes
+        : this.#sizeOf(expired.filter(({ lastIndex }) => lastIndex >= hold.heldFrom))
       this.#reportedBytes.set(hold.reader ?? hold.name, heldBytes)
-      if (heldBytes > reportedBytes) reports.held(hold, heldBytes, maxBytes, onlyPauses)
-      else if (heldBytes > 0) reports.stillHeld(hold, heldBytes, maxBytes, onlyPauses)
+      const hasGrown = heldBytes > reportedBytes
+      reports.held(hold, heldBytes, maxBytes, onlyPauses, hasGrown)
     }
   }
 
