@@ -282,8 +282,7 @@ function logRecovery(directory: string, report: RecoveryReport, logger: Logger):
 
 function logOpened(log: FileLog<never, unknown>, { encoding, logger }: ResolvedOptions<never, unknown>): void {
   const { directory, firstIndex, lastIndex } = log
-  const segments = log.segments.length
-  const bytes = log.segments.reduce((sum, segment) => sum + segment.bytes, 0)
+  const { segments, usedBytes: bytes } = log.stats()
   logger.info({ directory, firstIndex, lastIndex, segments, bytes, encoding: encoding.name }, 'log opened')
 }
 

@@ -6,7 +6,7 @@ import { listedConsumers, type ResolvedRetention } from '../../common/options.js
 import { fixedHold, type StoredHolds } from '../../engine/holds.js'
 import { SNAPSHOTS_NAME } from '../../segments/model/name.js'
 import { snapshotsAmong, viewDirectory } from '../../segments/snapshots/snapshot-folder.js'
-import { StoreHolds } from '../../segments/snapshots/store-holds.js'
+import { StoreHolds, storesAmong } from '../../segments/snapshots/store-holds.js'
 import type { Clock } from '../../util/clock.js'
 import type { JetStreamCheckpoints } from './checkpoints.js'
 import { JetStreamSnapshots } from './snapshots.js'
@@ -76,6 +76,6 @@ export class BucketHolds implements StoredHolds {
       if (this.#snapshots.isDenied(error)) return []
       throw error
     })
-    return names.filter(name => isConsumerName(name) && !checkpoints.list().includes(viewHoldName(name)))
+    return storesAmong(names.filter(isConsumerName), checkpoints.list())
   }
 }

@@ -50,6 +50,7 @@ import { ScanFailure } from '../../segments/reading/scan.js'
 import { abortable } from '../../util/abort.js'
 import { type Clock, pauseOrAbort } from '../../util/clock.js'
 import { Roster } from '../../util/roster.js'
+import { tryGet } from '../../util/try-get.js'
 import { deferred } from '../../util/waiters.js'
 import { FileKeyIndex } from '../keys/key-index.js'
 import { DecodedReads } from '../reading/decoded-reads.js'
@@ -236,11 +237,8 @@ export class FollowLog<Out> implements ReadableLog<Out>, ReadableState, LogHisto
   }
 
   #readWatermarkSync(): DurableWatermark | undefined {
-    try {
-      return toWatermark(TwoSlotFile.readSync(this.#config.fs, this.#watermarkPath, WATERMARK_MAGIC))
-    } catch {
-      return undefined // The next poll reports the error.
-    }
+    // The next poll reports an error.
+    return tryGet(() => toWatermark(TwoSlotFile.readSync(this.#config.fs, this.#watermarkPath, WATERMARK_MAGIC)))
   }
 
   get durableEnd() {

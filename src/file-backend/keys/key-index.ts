@@ -25,6 +25,7 @@ import { compareChains, Segment } from '../../segments/model/segment.js'
 import { EntryScanner } from '../../segments/reading/entry-scanner.js'
 import { findProducerSegment, ProducerReader } from '../../segments/reading/producers.js'
 import { nextTurn } from '../../util/timers.js'
+import { tryGet } from '../../util/try-get.js'
 import { forEachDeletedKey, type KeyPage, type SearchableKeyIndex } from '../reading/deletion-search.js'
 import type { ReadSide } from '../reading/read-side.js'
 import type { FileCommit } from '../writing/file-commit.js'
@@ -339,11 +340,7 @@ export class FileKeyIndex implements SearchableKeyIndex {
 
   /** Lets commands confirm a cached state without waiting. `query` reports any error that this hides. */
   tryQuery<R>(read: () => R): R | undefined {
-    try {
-      return this.#runSlice(read)
-    } catch {
-      return undefined
-    }
+    return tryGet(() => this.#runSlice(read))
   }
 
   async query<R>(read: () => R): Promise<R> {

@@ -269,10 +269,10 @@ export class SegmentAgeTracker {
     this.#findStandIns()
     this.#isLoaded = true
     this.#save()
-    const [segment] = this.#config.segments()
-    const uncounted = segment === undefined ? 0 : this.#openedWall - segment.sealedAt
+    const segment = this.#config.segments()[0]!
+    const uncounted = this.#openedWall - segment.sealedAt
     const { logger, directory, maxAgeMs } = this.#config
-    if (segment?.sealed && uncounted > maxAgeMs && this.#confirmedAge(segment) <= maxAgeMs) {
+    if (segment.sealed && uncounted > maxAgeMs && this.#confirmedAge(segment) <= maxAgeMs) {
       const message = 'segments exceed retention.maxAgeMs by the wall clock, retained until the downtime is confirmed'
       logger.info({ directory, closedMs: this.stats().uncountedMs, maxAgeMs }, message)
     }
