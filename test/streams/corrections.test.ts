@@ -281,6 +281,16 @@ it.each([
   await expect(importRows(wal, [row('a', first, 1), row('a', second, 2)], { newestBy })).rejects.toThrow(TypeError)
 })
 
+it('fails the stream if newestBy fills in the time after a record that has the current time itself', async () => {
+  const wal = track(await openMemoryWal({ encoding: json<Row>() }))
+  const start = Date.now()
+  const clock = vi.spyOn(Date, 'now').mockReturnValue(start)
+  const newestBy = ({ revision }: Row) => revision ?? Date.now()
+  const live = importRows(wal, [row('a', 1, 1), row('a', start, 2)], { newestBy })
+  await live.finally(() => clock.mockRestore())
+  await expect(importRows(wal, [row('b', undefined, 1), row('b', 2, 2)], { newestBy })).rejects.toThrow(TypeError)
+})
+
 describe('the id of a record that a schema converts', () => {
   type Fields = Record<string, unknown>
   const open = async (schema: z.ZodType<Fields, Fields>) => track(await openMemoryWal({ encoding: json({ schema }) }))

@@ -147,9 +147,11 @@ export class NewestBy {
   #read(payload: Uint8Array, entry: EntryMetadata): Revision | undefined {
     const startedAt = systemClock.now()
     const revision = this.#decode(payload, entry)
-    // An `upcast` or the function itself may have read the clock.
+    // An `upcast` or the function itself may have read the clock. A live record has the current time too, but stores it.
     if (revision !== undefined && revision.value >= startedAt && revision.value <= systemClock.now())
-      this.#assertSteady('read', revision, () => this.#decode(payload, entry))
+      this.#assertSteady(`read ${storesTime(payload, Number(revision.value))}`, revision, () =>
+        this.#decode(payload, entry),
+      )
     return revision
   }
 
@@ -161,6 +163,12 @@ export class NewestBy {
     const newestBy = this.#newestBy
     return refusePromise('newestBy', newestBy(record as never))
   }
+}
+
+/** As a number, or as the seconds and milliseconds of a time in any zone. */
+function storesTime(payload: Uint8Array, ms: number): boolean {
+  const bytes = Buffer.from(payload)
+  return bytes.includes(String(ms)) || bytes.includes(new Date(ms).toISOString().slice(16, 23))
 }
 
 function isCurrentTime(revision: Revision): boolean {
