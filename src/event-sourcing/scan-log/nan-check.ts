@@ -116,18 +116,20 @@ export class NanCheck {
     const { encoding } = this.#log
     const unstored = this.#missingIn(decodeAsStored(encoding, data, entry))
     const record = unstored.length === 0 ? undefined : decodeData(encoding, data, entry.index, entry)
-    const missing = this.#upcastMadeNan(record) ? unstored : this.#missingIn(record)
+    const missing = this.#missingIn(record, value => value === undefined || this.#upcastMadeNan(value))
     return { index: entry.index, fields: missing.filter(field => unstored.includes(field)) }
   }
 
-  #missingIn(record: unknown): string[] {
+  #missingIn(record: unknown, isMissing: (value: unknown) => boolean = isUndefined): string[] {
     const fields: string[] = []
     this.#required(record, (parent, key) => {
-      if (parent[key] === undefined && !fields.includes(key)) fields.push(key)
+      if (isMissing(parent[key]) && !fields.includes(key)) fields.push(key)
     })
     return fields
   }
 }
+
+const isUndefined = (value: unknown): boolean => value === undefined
 
 /** The places at which the state has NaN. */
 function nanPaths(state: unknown): Set<string> {

@@ -389,6 +389,7 @@ describe('a view whose entries lack a required field', () => {
       {},
       true,
     ],
+    ['saves NaN if an upcast fills it, beside NaN', { schema, upcast: () => ({ qty: 1, mean: Number.NaN }) }, {}, true],
     ['saves NaN if an upcast has removed the field', { schema, upcast: () => ({}) }, { qty: 1 }, true],
   ])('%s when it stops', async (_, options, row, isSaved) => {
     await using wal = await openRows()
