@@ -5,6 +5,7 @@ import { expect, test } from 'vitest'
 import { z } from 'zod'
 import * as mini from 'zod/mini'
 import { decodeData } from '../../src/codec/encodings/encoding.js'
+import { requiredFieldsOf } from '../../src/codec/encodings/missing-fields.js'
 import { decodeState } from '../../src/codec/encodings/state.js'
 import { copyWal } from '../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
@@ -132,4 +133,17 @@ test.each<[string, z.ZodType, unknown]>([
   await expect(store({ schema }, { fee: 1 })).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
   const upcast = (stored: object) => ({ fee: 1, ...stored })
   await expect(store({ schema, upcast }, FEE)).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
+})
+
+test.each([
+  ['number', true],
+  ['undefinedable', false],
+])('a field of Valibot with the type %s is required: %s', (type, isRequired) => {
+  function output({ libraryOptions }: { libraryOptions: { overrideSchema?(context: object): object } }): object {
+    const jsonSchema = { type: 'number' }
+    const a = libraryOptions.overrideSchema?.({ valibotSchema: { type }, jsonSchema }) ?? jsonSchema
+    return { type: 'object', properties: { a }, required: ['a'] }
+  }
+  const schema = { '~standard': { ...ofValibot['~standard'], jsonSchema: { output } } }
+  expect(requiredFieldsOf(schema as never) !== undefined).toBe(isRequired)
 })

@@ -20,6 +20,8 @@ export interface SchemaNode {
   oneOf?: SchemaNode[]
   /** Marks a transform of Valibot or ArkType. They list its default as it is before the transform. */
   isTransform?: true
+  /** Marks a value of Valibot that JSON can omit. Valibot lists `undefinedable()` and a nested `optional()` as required. */
+  mayBeUndefined?: true
 }
 
 type Parent = Record<string, unknown>

@@ -23,6 +23,10 @@ const LIBRARY_OPTIONS: Record<string, object> = {
     errorMode: 'ignore',
     overrideAction: ({ valibotAction, errors }: { valibotAction: { kind: string }; errors?: unknown }) =>
       errors && valibotAction.kind === 'transformation' ? { isTransform: true } : undefined,
+    overrideSchema: ({ valibotSchema, jsonSchema }: { valibotSchema: { type: string }; jsonSchema: SchemaNode }) =>
+      ['optional', 'nullish', 'undefinedable'].includes(valibotSchema.type)
+        ? { ...jsonSchema, mayBeUndefined: true }
+        : undefined,
   },
   arktype: {
     fallback: {
@@ -54,7 +58,8 @@ function outputWithDefaults(
 
 /** Visits the names of the fields that the schema's output always has. */
 export function requiredFieldsOf(schema: StandardSchema<unknown>): Walk<string> | undefined {
-  const isKnown = (form: SchemaNode) => !isLeaf(form) || 'type' in form || 'const' in form || 'enum' in form
+  const isKnown = (form: SchemaNode) =>
+    !form.mayBeUndefined && (!isLeaf(form) || 'type' in form || 'const' in form || 'enum' in form)
   // Zod also lists the names of a z.record() as required if its values are optional. Those have no property.
   return createWalk(outputOf(schema), (key, forms, { required, properties }) =>
     required?.includes(key) && properties?.[key] && forms.every(isKnown) ? key : undefined,
