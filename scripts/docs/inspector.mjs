@@ -70,8 +70,8 @@ async function capture(page, name, route = name) {
   await page.locator('progress, .row td[colspan]:text-is("…"), .empty').first().waitFor({ state: 'detached' })
   const path = join(target, `inspector-${name}.png`)
   await page.screenshot({ path, fullPage: true })
-  // The pictures are part of the package. With 64 colors, they take a third of the space.
-  execFileSync('pngquant', ['--force', '--strip', '--nofs', '--ext', '.png', '64', path])
+  // The pictures are part of the package. With 32 colors, they take less than a third of the space.
+  execFileSync('pngquant', ['--force', '--strip', '--nofs', '--ext', '.png', '32', path])
   execFileSync('zopflipng', ['-y', '--filters=0', path, path])
 }
 
