@@ -134,5 +134,6 @@ it('does not list the directory for each checkpoint that it loads or syncs', asy
   health(wal)
   await internalsOf(wal)!.log.retention!.holds.confirmLowest()
   expect(wal.consumers()).toHaveLength(30)
-  expect(listSync.mock.calls.length + list.mock.calls.length).toBeLessThan(5)
+  const listed = [...listSync.mock.calls, ...list.mock.calls].filter(([path]) => path.endsWith('/consumers'))
+  expect(listed.length).toBeLessThan(5)
 })

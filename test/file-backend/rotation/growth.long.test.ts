@@ -9,7 +9,7 @@ import { text } from '../../../src/index.js'
 import { withOverrides } from '../../../src/util/overrides.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
 import { closeAfterEach, directory, type LogOptions, openLog } from '../../helpers/open-log.js'
-import { turns, until } from '../../helpers/waiting.js'
+import { turns } from '../../helpers/waiting.js'
 
 const track = closeAfterEach()
 const [FEW, MANY, ROTATIONS] = [10, 200, 10]
@@ -35,10 +35,15 @@ async function callsOfRotations(segments: number, options: LogOptions & { encodi
   const fs = new SimulatedFileSystem()
   const wal = track(await openLog(fs, options))
   const { store } = (internalsOf(wal)!.log as FileLog<string, string>).writer
+  // Polling for the end of a compression would add calls that depend on the machine's speed.
+  let onCompressed = () => {}
+  const record = store.recordCompression.bind(store)
+  store.recordCompression = () => record().then(() => onCompressed())
   const addSegment = async () => {
+    const compressed = new Promise<void>(resolve => (onCompressed = resolve))
     await wal.append('entry', { key: 'key' })
     await wal.rotate()
-    if (options.compression) await until(() => store.compactions >= wal.lastIndex)
+    if (options.compression) await compressed
   }
   for (let i = 0; i < segments; i++) await addSegment()
 
