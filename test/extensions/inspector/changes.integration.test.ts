@@ -104,6 +104,18 @@ it('keeps the refusal of a stale confirmation when the writer closes', async () 
   expect(await page.getByRole('dialog').innerText()).toContain('nothing was changed')
 })
 
+it('ignores a scroll event of the entries that arrives after another screen has opened', async () => {
+  await inspect(await createLog(), 'entries')
+  const list = await page.waitForSelector('.list')
+  await openView('consumers')
+  await page.locator('[role=grid][aria-label=Entries]').waitFor({ state: 'detached' })
+  const errors: Error[] = []
+  page.on('pageerror', error => errors.push(error))
+  await list.evaluate(element => element.dispatchEvent(new Event('scroll')))
+  await page.waitForResponse(/api\/state/)
+  expect(errors).toEqual([])
+})
+
 it('says that a change may have been applied if its answer is lost', async () => {
   const directory = await closedLog()
   await moveMailer(directory, 130)
