@@ -1,6 +1,8 @@
-import { crc32, crc32Before } from './crc32.js'
+import { putU32 } from './buffers.js'
+import { crc32Before, crc32OfU32 } from './crc32.js'
 
 const HIGH = 4294967296
+/** A u64 whose low word is zero. */
 const scratch = Buffer.alloc(8)
 
 /** Writes a safe integer as a little-endian u64 at `word` (index of a 32-bit word). */
@@ -18,8 +20,7 @@ export function readU64(words: Int32Array, word: number): number {
 
 /** Continues the CRC `seed` over `value` as a little-endian u64. */
 export function indexSeed(value: number, seed: number): number {
-  putHalves(value, value < HIGH ? 0 : Math.floor(value / HIGH))
-  return crc32(scratch, 0, 8, seed)
+  return crc32OfU32(value < HIGH ? 0 : Math.floor(value / HIGH), crc32OfU32(value, seed))
 }
 
 /** Inverts `indexSeed`: the lowest value >= `least` that yields `result`. It is unique for each high word. */
@@ -30,20 +31,9 @@ export function invertIndexSeed(result: number, seed: number, least: number): nu
 }
 
 function invertForHighWord(high: number, result: number, seed: number): number {
-  putHalves(0, high)
+  putU32(scratch, 4, high)
   // CRC is linear: feeding four bytes equals feeding zeros with those bytes XORed into the seed.
   return high * HIGH + ((crc32Before(scratch, 0, 8, result) ^ seed) >>> 0)
-}
-
-function putHalves(low: number, high: number): void {
-  scratch[0] = low
-  scratch[1] = low >>> 8
-  scratch[2] = low >>> 16
-  scratch[3] = low >>> 24
-  scratch[4] = high
-  scratch[5] = high >>> 8
-  scratch[6] = high >>> 16
-  scratch[7] = high >>> 24
 }
 
 /** For metadata, which may be unaligned. A value above 2^53 is read as an unsafe integer, which callers reject. */
