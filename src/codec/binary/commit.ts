@@ -3,6 +3,7 @@ import { crc32 } from '../bytes/crc32.js'
 import { allocateMemory, type EntryPositions, type Memory, POSITION_MASK, type Window } from '../bytes/memory.js'
 import { indexSeed, readU64, writeU64 } from '../bytes/u64.js'
 import { HEADS_AT, wasmCodec } from '../bytes/wasm.js'
+import { getEpoch, putEpoch } from '../metadata/segment-header.js'
 import {
   type CommitFraming,
   type CommitProbe,
@@ -63,12 +64,8 @@ export function probeCommit(window: Window, position: number, binding: number): 
 
 export function encodeEpoch({ epoch, previous }: EpochRecord, framing: RecordFraming): { bytes: Buffer; crc: number } {
   const memory = allocateMemory(EPOCH_RECORD_BYTES)
-  const { bytes, words } = memory
-  const word = COMMIT_HEADER_BYTES >> 2
-  writeU64(words, word, epoch.counter)
-  bytes.write(epoch.id, COMMIT_HEADER_BYTES + 8, 8, 'hex')
-  writeU64(words, word + 4, epoch.startIndex)
-  writeU64(words, word + 6, previous)
+  putEpoch(memory.bytes, COMMIT_HEADER_BYTES, epoch)
+  writeU64(memory.words, (COMMIT_HEADER_BYTES >> 2) + 6, previous)
   return frameRecord(memory, { ...framing, firstIndex: epoch.startIndex, count: 0 }, COMMIT_FLAG_EPOCH)
 }
 
@@ -103,13 +100,8 @@ export function readEpoch(window: Window, position: number, binding: number): Ep
   if (frame === undefined || end > window.length || words[word + 11] !== COMMIT_FLAG_EPOCH) return undefined
   const isRecord = frame.count === 0 && readU64(words, word + 4) === EPOCH_BODY_BYTES
   if (!isRecord || crc32(bytes, body, end) !== words[word + 2]! >>> 0) return undefined
-  const at = body >> 2
-  const epoch = {
-    counter: readU64(words, at),
-    id: bytes.toString('hex', body + 8, body + 16),
-    startIndex: readU64(words, at + 4),
-  }
-  const previous = readU64(words, at + 6)
+  const epoch = getEpoch(bytes, body)
+  const previous = readU64(words, (body >> 2) + 6)
   const isSafe = [epoch.counter, epoch.startIndex, previous].every(Number.isSafeInteger)
   return isSafe && epoch.startIndex === frame.firstIndex ? { epoch, previous } : undefined
 }
