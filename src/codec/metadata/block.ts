@@ -10,7 +10,8 @@ import { crc32, crc32OfAll } from '../bytes/crc32.js'
  * ```
  *
  * Little endian. `crc` covers the rest of the block. A reader ignores unknown `compatible` bits and rejects unknown
- * `incompatible` bits. The envelope is the same in every version, so a newer block is never mistaken for corruption.
+ * `incompatible` bits. None is defined yet. The envelope is the same in every version, so a newer block is never
+ * mistaken for corruption.
  */
 const MAGIC_BYTES = 8
 const VERSION_OFFSET = MAGIC_BYTES
@@ -24,9 +25,6 @@ export const BLOCK_PAYLOAD_OFFSET = RESERVED_OFFSET + RESERVED_BYTES
 
 /** Version of every block type except segment headers. */
 const BLOCK_VERSION = 1
-
-/** The incompatible feature bits this library understands: none yet. */
-const KNOWN_INCOMPATIBLE = 0
 
 export type BlockState =
   | { kind: 'ok'; version: number }
@@ -59,21 +57,16 @@ export function finishBlock(block: Uint8Array, magic: string, features: BlockFea
 
 /** Validates a block. Its payload may be read only if the result is 'ok'. */
 export function openBlock(block: Uint8Array, magic: string, highestVersion = BLOCK_VERSION): BlockState {
-  if (isBlank(block)) return { kind: 'blank' }
+  if (block.every(byte => byte === 0)) return { kind: 'blank' }
   if (block.length < BLOCK_PAYLOAD_OFFSET || !hasMagic(block, magic)) return { kind: 'corrupt' }
   const view = viewOf(block)
   if (view.getUint32(CRC_OFFSET, true) !== blockCrc(block)) return { kind: 'corrupt' }
   const version = view.getUint32(VERSION_OFFSET, true)
   const incompatible = view.getUint32(INCOMPATIBLE_OFFSET, true)
-  if (version > highestVersion || (incompatible & ~KNOWN_INCOMPATIBLE) !== 0) {
+  if (version > highestVersion || incompatible !== 0) {
     return { kind: 'unsupported', version, incompatible }
   }
   return version === 0 ? { kind: 'corrupt' } : { kind: 'ok', version }
-}
-
-function isBlank(block: Uint8Array): boolean {
-  for (let i = 0; i < block.length; i++) if (block[i] !== 0) return false
-  return true
 }
 
 function hasMagic(block: Uint8Array, magic: string): boolean {
