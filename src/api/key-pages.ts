@@ -4,6 +4,7 @@ import type { IndexBounds } from '../common/keys.js'
 import type { EntryMetadata } from '../common/types/entries.js'
 import { bisect } from '../util/arrays.js'
 import { systemClock } from '../util/clock.js'
+import { closingOnError } from '../util/promises.js'
 
 /** How many times more keys a scan lists than the previous one of the same caller. */
 const GROWTH = 16
@@ -112,12 +113,7 @@ class ReadAhead {
     // No truncation may come between taking the range and subscribing.
     const range = source.committedRange()
     const ahead = new ReadAhead(log, query, range)
-    try {
-      ahead.#keys = await source.scan(query, range)
-    } catch (error) {
-      ahead.close()
-      throw error
-    }
+    ahead.#keys = await closingOnError(ahead, source.scan(query, range))
     ahead.#lastKey = ahead.#keys[query.limit - 1]
     return ahead
   }

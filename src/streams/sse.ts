@@ -10,7 +10,7 @@ import type { Entry } from '../common/types/entries.js'
 import { onAbort } from '../util/abort.js'
 import type { Clock } from '../util/clock.js'
 import { keepAliveUntil } from '../util/keep-alive.js'
-import { awaitedLater } from '../util/promises.js'
+import { awaitedLater, withClosing } from '../util/promises.js'
 import { nextTick } from '../util/timers.js'
 import { disposeStream } from './node/lifecycle.js'
 import { Readable } from './node/node-stream.js'
@@ -265,11 +265,7 @@ class EventStream<T> extends Readable {
 async function precedesTime<T>(log: ReadableLog<T>, from: CursorOptions<T>['from'], index: number): Promise<boolean> {
   if (index >= log.committedIndex || index + 1 < log.firstIndex) return false
   const probe = log.cursor({ from, to: index + 1, live: false, raw: true, withErased: true, chunkMaxEntries: 1 })
-  try {
-    return (await probe.next()) === undefined
-  } finally {
-    probe.close()
-  }
+  return (await withClosing(probe, () => probe.next())) === undefined
 }
 
 /** Whether the key's next entry after `index`, stored or yet to come, has a version below `fromVersion`. */
