@@ -43,7 +43,8 @@ const deletesRule = oneOf('earlier', 'key')
 
 /** Option rules for every call that accepts `EntryOptions`. */
 export const entryRules: Record<keyof EntryOptions, OptionRule> = {
-  term: rules.term,
+  // The range is checked on append, which reports WAL_INVALID_ENTRY.
+  term: rules.number,
   timestamp: rules.timestamp,
   headers: rules.headers,
   key: { must: 'be a string', isType: keyRule.isType },

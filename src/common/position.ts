@@ -128,8 +128,7 @@ export function lossAt({ index, epochCounter, epochId }: Position, epochs: reado
   const isForeign = epochCounter > newest.counter || (own !== undefined && own.id !== epochId)
 
   // No entry precedes the start of the log, so the epoch of that position is only the oldest one known at the time.
-  if (!isForeign && epochs.reduce((min, { startIndex }) => Math.min(min, startIndex), Infinity) === index + 1)
-    return undefined
+  if (!isForeign && minimum(epochs.map(({ startIndex }) => startIndex)) === index + 1) return undefined
 
   const divergedAfter = isForeign ? (own ?? newest).startIndex - 1 : Infinity
   const end = Math.min(divergedAfter, survivingIndex({ counter: epochCounter }, epochs))

@@ -82,8 +82,6 @@ export const rules = {
     isType: isNumber,
     isValid: value => value === Infinity || (isInteger(value) && Number(value) >= 0),
   },
-  /** The range is checked on append, which reports WAL_INVALID_ENTRY. */
-  term: { must: 'be a number', isType: isNumber },
   timestamp: {
     must: 'be a number, a Date or a Temporal.Instant',
     isType: value => isNumber(toEpochMs(value as Timestamp)),
