@@ -1,6 +1,6 @@
 import { refusedResult } from '../../common/callbacks.js'
 import { builtin } from '../../util/builtins.js'
-import type { ViewStore } from '../snapshots/store.js'
+import type { Snapshots } from '../snapshots/store.js'
 
 /** Calls of `decide` are checked until their states add up to this size. That covers tests, and spares a large state. */
 const CHECKED_BYTES = 1_000_000
@@ -12,11 +12,11 @@ const MIN_STATE_BYTES = 1000
  * then agree, so only the moment of the call shows it.
  */
 export class ModificationCheck<State> {
-  readonly #store: ViewStore<State>
+  readonly #store: Snapshots<State>
   readonly #onModified: () => void
   #checkedBytes = 0
 
-  constructor(store: ViewStore<State>, onModified: () => void) {
+  constructor(store: Snapshots<State>, onModified: () => void) {
     this.#store = store
     this.#onModified = onModified
   }

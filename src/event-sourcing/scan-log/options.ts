@@ -17,7 +17,7 @@ import {
 import { absolutePath } from '../../file-system/absolute-path.js'
 import { viewDirectory } from '../../segments/snapshots/snapshot-folder.js'
 import { findChain, type Migration } from '../snapshots/migrations.js'
-import { storeOfView, storeRules, type ViewStore } from '../snapshots/store.js'
+import { type Snapshots, storeOfView, storeRules } from '../snapshots/store.js'
 
 /** Options for `scanLog()`. */
 export interface ScanLogOptions<T, State> {
@@ -117,7 +117,7 @@ export interface ScanLogOptions<T, State> {
 /** The checked arguments of `scanLog()`. */
 export interface View<T, State> extends ScanLogOptions<T, State> {
   name: string
-  snapshots: ViewStore<State>
+  snapshots: Snapshots<State>
   /** Whether it only loads what the writer's view of that name saves. */
   isReplica: boolean
   /** Whether it holds its entries from another process. */

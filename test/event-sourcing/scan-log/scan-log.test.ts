@@ -2,7 +2,7 @@ import { existsSync, mkdirSync, readdirSync, rmSync, statSync, symlinkSync } fro
 import { pipeline } from 'node:stream/promises'
 import { firstValueFrom, lastValueFrom, map, type Observable, retry, tap } from 'rxjs'
 import { expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
-import type { ViewStore } from '../../../src/event-sourcing/snapshots/store.js'
+import type { Snapshots } from '../../../src/event-sourcing/snapshots/store.js'
 import { repairWal } from '../../../src/extensions/admin/index.js'
 import { shareWal } from '../../../src/extensions/shared/index.js'
 import { openMemoryWal, SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
@@ -231,7 +231,7 @@ test('gives a late subscriber no state from before its subscription', async () =
 test('answers if the log is truncated while the snapshot is being loaded', async () => {
   const { wal, snapshots, scan } = await setUp()
   await wal.appendBatch(sales(5))
-  vi.spyOn(classOf(snapshots) as ViewStore<Total>, 'loadNewest').mockImplementationOnce(async () => {
+  vi.spyOn(classOf(snapshots) as Snapshots<Total>, 'loadNewest').mockImplementationOnce(async () => {
     await wal.truncateAfter(2)
     return { snapshot: undefined, hasOtherRevision: false }
   })
@@ -673,7 +673,7 @@ test('passes health() within 10 s after a full disk has space again, even with a
 test('saves again at once if the log has filled up during a save', async () => {
   const { wal, save, savesIn } = await startLargeView(10_000)
   const resumed = deferred<void>()
-  save.mockImplementationOnce(function (this: ViewStore<Total>, ...args) {
+  save.mockImplementationOnce(function (this: Snapshots<Total>, ...args) {
     return this.save(...args).finally(() => resumed.promise)
   })
   await savesIn(10)
