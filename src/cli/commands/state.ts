@@ -5,9 +5,9 @@ import { reasonOf, WalError } from '../../common/errors.js'
 import { viewOfHold } from '../../common/hold-kind.js'
 import { internalsOf, type WalInternals } from '../../common/internals.js'
 import { parsePosition } from '../../common/position.js'
+import { fitIn } from '../../event-sourcing/snapshots/store.js'
 import { listStores, mediumOf } from '../../extensions/admin/copy-views.js'
 import { ignoreMissing } from '../../file-system/errno.js'
-import { fitOf } from '../../segments/snapshots/snapshot-fit.js'
 import { snapshotsAmong, viewDirectory } from '../../segments/snapshots/snapshot-folder.js'
 import { withClosing } from '../../util/promises.js'
 import { wholeNumber } from '../support/parse.js'
@@ -41,13 +41,7 @@ export async function run(
 
     // The snapshot of a running view can be newer than what the follower has seen.
     await internals.log.follower?.refresh()
-    const { logId, epochs } = internals.history
-    const fit = fitOf(found.metadata, {
-      logId,
-      epochs,
-      firstIndex: reader.firstIndex,
-      lastIndex: reader.committedIndex,
-    })
+    const fit = fitIn(internals, found.metadata)
     if (fit !== 'fits') note(`Warning: ${MISFITS[fit]}`)
     return found
   })
