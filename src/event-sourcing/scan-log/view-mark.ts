@@ -67,6 +67,7 @@ export class ViewMark {
 
   /** It has a timer of its own, because neither a long rebuild nor a long `saveIntervalMs` may end the hold. */
   #renewLater(): void {
+    this.stopRenewing() // A start that lacks a file descriptor is repeated.
     this.#cancelRenewal = systemClock.setTimer(() => {
       const { name, position, replace, until } = this.#stored
       if (until < viewMarkEnd(systemClock.now())) void bestEffort(this.#store(name, position, replace))

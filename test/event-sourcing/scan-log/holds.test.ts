@@ -8,6 +8,7 @@ import { inspectWal, repairWal, trimWal, verifyWal } from '../../../src/extensio
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal, health, json, openWal, snapshotStore, type Wal } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
+import { systemClock } from '../../../src/util/clock.js'
 import { deferred } from '../../../src/util/waiters.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
@@ -532,6 +533,22 @@ describe('a saved state without a checkpoint', () => {
     await query({ directory: '/second' })
     expect(heldAfter().sort()).toEqual(expected)
     expect(fileSystem.listSync('/log/consumers').filter(name => name.startsWith('@view'))).toHaveLength(expected.length)
+  })
+
+  test("a follower's view that has waited for a descriptor stops renewing its hold when it ends", async () => {
+    const { fileSystem, query } = await setUpStates()
+    const { setTimer } = systemClock
+    const renewals = new Set<() => void>()
+    using _ = vi.spyOn(systemClock, 'setTimer').mockImplementation((callback, delayMs, options) => {
+      if (delayMs !== 60_000) return setTimer(callback, delayMs, options)
+      renewals.add(callback)
+      return () => renewals.delete(callback)
+    })
+    const filter = ({ kind, path }: { kind: string; path: string }) => kind === 'create' && /^\/views.*\d/.test(path)
+    fileSystem.failNth(1, { error: 'EMFILE', filter })
+    await query()
+    await turns(20)
+    expect(renewals.size).toBe(0)
   })
 
   type Change = (site: Awaited<ReturnType<typeof setUpStates>>) => Promise<unknown>
