@@ -17,7 +17,7 @@ import { examineRemainder, readParts } from '../../segments/writing/rewrite.js'
 import { abortable, onAbort } from '../../util/abort.js'
 import { minimum } from '../../util/arrays.js'
 import { type Clock, pauseOrAbort } from '../../util/clock.js'
-import { bestEffort } from '../../util/promises.js'
+import { bestEffort, withClosing } from '../../util/promises.js'
 import { nextTurn } from '../../util/timers.js'
 import type { FileKeyIndex } from '../keys/key-index.js'
 import type { DeletedEntries } from '../reading/deleted-entries.js'
@@ -325,8 +325,7 @@ class Compaction {
     const isOutside = (index: number) => index < keptFrom || index > lastIndex
     this.#signal.throwIfAborted()
     try {
-      const file = await openSegment(fs, segment.path, segment.bytes)
-      try {
+      return await withClosing(await openSegment(fs, segment.path, segment.bytes), async file => {
         if (!(await examineRemainder(file, store.format, segment)).isErased) return true
         if (!mayEndInCommit && segment.firstIndex >= keptFrom) return false
         for await (const { erasedEntries } of readParts(file, store.format, segment, isOutside)) {
@@ -334,9 +333,7 @@ class Compaction {
           if (erasedEntries > 0) return true
         }
         return false
-      } finally {
-        await file.close()
-      }
+      })
     } catch (error) {
       if (isMissing(error) && !store.segments.includes(segment)) return false
       throw error instanceof ScanFailure ? unreadable(error, segment.firstIndex) : error
