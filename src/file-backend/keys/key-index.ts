@@ -31,7 +31,7 @@ import type { ReadSide } from '../reading/read-side.js'
 import type { FileCommit } from '../writing/file-commit.js'
 import { KeyFiles, type KeyFilesConfig } from './key-files.js'
 import { KeyFilters } from './key-filters.js'
-import { newSlot, type Slot } from './key-slot.js'
+import { Slot } from './key-slot.js'
 
 /** Segment bytes that `query` scans before it yields to the event loop. */
 const SLICE_BYTES = 1 << 20
@@ -507,7 +507,7 @@ export class FileKeyIndex implements SearchableKeyIndex {
     replace: (swap: SwapKeyTable) => Promise<R>,
   ): Promise<R> {
     const copy = new Segment(segment.header, path, segment.contentStart, segment.end, true)
-    const building = this.#startBuilding(newSlot(copy))
+    const building = this.#startBuilding(new Slot(copy))
     const resumeSaving = this.deferSaving(segment)
     try {
       while (building.scanner.nextIndex <= copy.lastIndex) {
@@ -614,7 +614,7 @@ export class FileKeyIndex implements SearchableKeyIndex {
     const unused = new Set(outdated.map(({ header }) => header.salt))
     const wasActive = this.#slots.at(-1)
     const changed = segments.slice(keptCount).map(segment => {
-      const slot = this.#slotsBySalt.get(segment.header.salt) ?? newSlot(segment)
+      const slot = this.#slotsBySalt.get(segment.header.salt) ?? new Slot(segment)
       unused.delete(segment.header.salt)
       this.#slotsBySalt.set(segment.header.salt, slot)
       slot.segment = segment

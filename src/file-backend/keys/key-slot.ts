@@ -5,25 +5,18 @@ import type { Segment } from '../../segments/model/segment.js'
 import type { EntryScanner } from '../../segments/reading/entry-scanner.js'
 
 /** The key table of one segment: not loaded yet, stored in a file, or being built in memory. */
-export interface Slot {
+export class Slot {
   segment: Segment
   stored: StoredKeyTable | undefined
   building: { memtable: KeyMemtable; scanner: EntryScanner; isSaving: boolean } | undefined
-  /** Covers this sealed segment and `before` of its predecessors, which may be deleted by now. A sealed segment can only lose keys. */
+  /** Covers this sealed segment and `before` of its predecessors, which may be deleted by now. */
   merged: { filter: MergedFilter; before: number } | 'unloaded' | 'missing' | undefined
   /** The highest key of this sealed segment and all earlier ones. A rising id is above it, and needs no filter. */
   ceiling: Buffer | undefined
   /** The size of the table file, if this process has written it. */
   savedBytes: number | undefined
-}
 
-export function newSlot(segment: Segment): Slot {
-  return {
-    segment,
-    stored: undefined,
-    building: undefined,
-    merged: undefined,
-    ceiling: undefined,
-    savedBytes: undefined,
+  constructor(segment: Segment) {
+    this.segment = segment
   }
 }
