@@ -3,12 +3,7 @@ import { sizes } from '../../common/tuning.js'
 import { findSegment, type Segment } from '../../segments/model/segment.js'
 import type { WindowRequest } from '../../segments/reading/window.js'
 import { awaitedLater } from '../../util/promises.js'
-
-interface WindowSource {
-  readonly state: { readonly segments: readonly Segment[] }
-  windowBytes: number
-  readWindow(segment: Segment, request: WindowRequest, memory?: Memory): Promise<Window>
-}
+import type { ReadSide } from './read-side.js'
 
 interface ReadAhead extends WindowRequest {
   segment: Segment
@@ -17,7 +12,7 @@ interface ReadAhead extends WindowRequest {
 
 /** Reads windows (byte ranges of a segment) for one cursor, with one window of read-ahead. */
 export class WindowReader {
-  readonly #source: WindowSource
+  readonly #side: ReadSide
   #ahead: ReadAhead | undefined
   #currentBytes = 0
   readonly #reusesBuffers: boolean
@@ -29,14 +24,14 @@ export class WindowReader {
    * With `reusesBuffers`, a window is valid only until the next `read()`. That saves a page fault per 4 KiB, and
    * garbage that only a major GC frees.
    */
-  constructor(source: WindowSource, reusesBuffers: boolean) {
-    this.#source = source
+  constructor(side: ReadSide, reusesBuffers: boolean) {
+    this.#side = side
     this.#reusesBuffers = reusesBuffers
   }
 
   /** Returns the permitted read size, which is reduced once the budget of the log's cursors is used up. */
   grant(wanted: number): number {
-    const fits = this.#source.windowBytes + wanted <= sizes.windowBudgetBytes
+    const fits = this.#side.windowBytes + wanted <= sizes.windowBudgetBytes
     return fits ? wanted : Math.min(wanted, sizes.smallWindowBytes)
   }
 
@@ -57,7 +52,7 @@ export class WindowReader {
   readAhead(segment: Segment, offset: number, wanted: number): void {
     if (this.#ahead !== undefined) return
     const isAtEnd = offset >= segment.end.offset
-    const from = isAtEnd ? findSegment(this.#source.state.segments, segment.lastIndex + 1) : segment
+    const from = isAtEnd ? findSegment(this.#side.state.segments, segment.lastIndex + 1) : segment
     if (from === undefined) return
     const start = isAtEnd ? from.contentStart : offset
     const length = Math.min(wanted, from.end.offset - start)
@@ -66,7 +61,7 @@ export class WindowReader {
     // read() reports the error if the window is ever used.
     awaitedLater(window)
     this.#ahead = { segment: from, offset: start, length, window }
-    this.#source.windowBytes += length
+    this.#side.windowBytes += length
   }
 
   /** Releases the current window. */
@@ -86,17 +81,17 @@ export class WindowReader {
     this.#spare = undefined
     // A much larger buffer would defeat the memory budget, which counts the requested bytes.
     const fits = spare !== undefined && request.length <= spare.bytes.length && spare.bytes.length <= 2 * request.length
-    return this.#source.readWindow(segment, request, fits ? spare : undefined)
+    return this.#side.readWindow(segment, request, fits ? spare : undefined)
   }
 
   #setCurrentBytes(bytes: number): void {
-    this.#source.windowBytes += bytes - this.#currentBytes
+    this.#side.windowBytes += bytes - this.#currentBytes
     this.#currentBytes = bytes
   }
 
   #discardReadAhead(): void {
     if (this.#ahead === undefined) return
-    this.#source.windowBytes -= this.#ahead.length
+    this.#side.windowBytes -= this.#ahead.length
     this.#ahead = undefined
   }
 }
