@@ -7,6 +7,7 @@ import { runWalk } from '../../segments/reading/window.js'
 import { withOverrides } from '../../util/overrides.js'
 import { unreadable } from './errors.js'
 import type { SegmentFiles } from './segment-files.js'
+import { joinOrStart } from './shared-jobs.js'
 
 interface LogState {
   readonly format: Format
@@ -73,20 +74,10 @@ export class CorruptSegments {
 
       // The fault may have been transient, such as a stale page cache.
       const { failure } = this.#examined.get(segment)!
-      await this.#reexamine(failure)
+      // Concurrent refusals share one scan. A new failure cannot join it, because it may have passed those bytes already.
+      await joinOrStart(this.#reexamining, segment, () => this.examine(failure))
       if (this.nextCorruptIndex(segment, index) === index) throw unreadable(failure, index)
     }
-  }
-
-  /** Concurrent refusals share one scan. A new failure cannot join it, because it may have passed those bytes already. */
-  #reexamine(failure: ScanFailure): Promise<void> {
-    const { segment } = failure
-    let running = this.#reexamining.get(segment)
-    if (running === undefined) {
-      running = this.examine(failure).finally(() => this.#reexamining.delete(segment))
-      this.#reexamining.set(segment, running)
-    }
-    return running
   }
 }
 

@@ -9,6 +9,7 @@ import { offsetOf, ScanFailure, startScanAt, startSegmentScan, walkOffsets } fro
 import { runWalk, runWalkSync, type Walk, type WindowRequest } from '../../segments/reading/window.js'
 import { LruMap } from '../../util/lru-map.js'
 import type { SegmentFiles } from './segment-files.js'
+import { joinOrStart } from './shared-jobs.js'
 
 export interface OffsetTablesConfig {
   fs: FileSystem
@@ -184,15 +185,9 @@ export class OffsetTables {
   /** Resolves to false if the segment has no valid index file. */
   async #load(segment: Segment): Promise<boolean> {
     if (!this.#mayLoad(segment)) return false
-    let loading = this.#loading.get(segment)
-    if (loading === undefined) {
-      loading = this.#config.files
-        .readIndex(segment, readSparseIndex)
-        .then(table => this.#loaded(segment, table))
-        .finally(() => this.#loading.delete(segment))
-      this.#loading.set(segment, loading)
-    }
-    return loading
+    return joinOrStart(this.#loading, segment, () =>
+      this.#config.files.readIndex(segment, readSparseIndex).then(table => this.#loaded(segment, table)),
+    )
   }
 
   #mayLoad(segment: Segment): boolean {
@@ -216,15 +211,10 @@ export class OffsetTables {
 
   /** Callers must check the table again: it may be evicted, or the segment may grow, before they resume. */
   async #build(segment: Segment, index: number): Promise<void> {
-    let building = this.#building.get(segment)
-    if (building === undefined) {
-      building = this.#config.files
-        .using(segment, file => runWalk(file, this.#scan(segment)))
-        .then(() => this.#config.onScanned(segment))
-        .finally(() => this.#building.delete(segment))
-      this.#building.set(segment, building)
-    }
-    await building
+    const { files, onScanned } = this.#config
+    await joinOrStart(this.#building, segment, () =>
+      files.using(segment, file => runWalk(file, this.#scan(segment))).then(() => onScanned(segment)),
+    )
     this.#touch(segment)
 
     const { offsets, firstIndex } = segment
