@@ -55,12 +55,6 @@ export class Backups {
     this.#closed = true
   }
 
-  /** Aborts running backups and waits until they stop accessing the log's files. */
-  async close(): Promise<void> {
-    this.stop()
-    await this.idle()
-  }
-
   async #write(target: string, { signal, onProgress, hardLinks = false }: BackupOptions): Promise<BackupReport> {
     const { fs, clock, logger, writing, pin, verifyCopy } = this.#host
     const { directory } = writing.store

@@ -513,7 +513,7 @@ export class FileLog<In, Out> extends WritableBackend<In> implements LogBackend<
       () => this.writer.idle(),
       () => this.#rewriter.close(),
       () => this.#readSide.close(),
-      () => this.#backups.close(),
+      () => this.#backups.idle(),
       () => this.#indexes.close(),
       () => this.keyIndex.close(),
       () => this.retention.close(),
