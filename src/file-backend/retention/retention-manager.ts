@@ -545,7 +545,7 @@ export class RetentionManager {
 
   #expiryInput(excessBytes: number) {
     const { limits } = this.#options!
-    const { usage } = this.#host
+    const { usage, ages } = this.#host
     const segments = this.#host.segments()
     // Most of the excess is about to be compressed away. A full disk cannot wait, but gets one segment at a time.
     const backlogLimit = this.#shortage === 'disk-full' ? 1 : 0
@@ -555,14 +555,10 @@ export class RetentionManager {
       segments,
       limits,
       continuations: mayExceedCount ? this.#findContinuations(segments) : new Set<Segment>(),
-      ageOf: this.#ageReader(),
+      ageOf: (segment: Segment) => ages?.sinceSealed(segment),
       sizeOf: (segment: Segment) => usage.sizeOf(segment),
       excessBytes: this.#host.compressionBacklog() === 'none' ? excessBytes : Math.min(excessBytes, backlogLimit),
     }
-  }
-
-  #ageReader(): (segment: Segment) => number | undefined {
-    return this.#host.ages?.sinceSealed ?? (() => undefined)
   }
 
   /** Schedules the next pass for when the oldest segment expires, at most `IDLE_MS` from now. */
@@ -571,7 +567,7 @@ export class RetentionManager {
     const idleMs = this.#shortage !== undefined && this.#blockingStates().length > 0 ? PAUSED_MS : IDLE_MS
     const { maxAgeMs } = this.#options.limits
     const oldest = this.#host.segments()[0]
-    const age = oldest?.sealed ? this.#ageReader()(oldest) : undefined
+    const age = oldest?.sealed ? this.#host.ages?.sinceSealed(oldest) : undefined
     const untilDue = age === undefined ? (this.#host.ages?.waitMs ?? 0) : maxAgeMs - age + 1
     this.#wakeIn(untilDue <= 0 ? idleMs : Math.min(idleMs, Math.max(MIN_DELAY_MS, untilDue)))
   }

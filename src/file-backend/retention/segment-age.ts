@@ -126,7 +126,7 @@ export class SegmentAgeTracker {
   }
 
   /** Milliseconds since the segment was sealed, or undefined while loading and during the grace period. */
-  readonly sinceSealed = (segment: Segment): number | undefined => {
+  sinceSealed(segment: Segment): number | undefined {
     if (!this.#isLoaded || this.waitMs > 0) return undefined
     return this.#confirmedAge(segment)
   }
