@@ -14,8 +14,6 @@ interface Source {
   direct: boolean
 }
 
-const EINVAL = 'EINVAL'
-
 /**
  * Reads segments with direct I/O where supported, because the page cache can hold data that never reached the disk. The
  * buffer is reused, so each window is valid only until the next read.
@@ -43,7 +41,7 @@ export class ContentReader {
       let step = walk.next()
       while (!step.done) {
         const window = await this.#read(source, step.value).catch(async error => {
-          if (!source.direct || error.code !== EINVAL) throw error
+          if (!source.direct || error.code !== 'EINVAL') throw error
           // The open succeeded but the read did not: sectors are larger than a block, or O_DIRECT is not really
           // supported.
           await source.file.close()
@@ -70,7 +68,7 @@ export class ContentReader {
       return { file: file instanceof CompressedFile ? file : stored, direct: true }
     } catch (error) {
       await stored?.close()
-      if ((error as NodeJS.ErrnoException).code !== EINVAL) throw error
+      if ((error as NodeJS.ErrnoException).code !== 'EINVAL') throw error
       return { file: await openSegment(this.#fs, path), direct: false }
     }
   }
