@@ -1,22 +1,25 @@
 import { describe, expect, it } from 'vitest'
 import { repairWal, verifyWal } from '../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
+import { ManualClock } from '../helpers/manual-clock.js'
 import { openBytes, openLog } from '../helpers/open-log.js'
 import { flipBit, readUsedBytes } from '../helpers/small-log.js'
 import { rejection } from '../helpers/waiting.js'
 
 const directory = '/log'
 
-/** Three segments of four entries each. */
+/** Three segments of four entries each. Without close(), the watermark file ends at entry `watermark`. */
 async function threeSegments(
   format: 'binary' | 'ndjson',
   isClosed: boolean,
+  watermark = 11,
 ): Promise<{ fs: SimulatedFileSystem; paths: string[] }> {
   const fs = new SimulatedFileSystem()
-  const wal = await openLog(fs, { dsync: false, format })
+  const clock = new ManualClock()
+  const wal = await openLog(fs, { dsync: false, format, clock })
   for (let segment = 0; segment < 3; segment++) {
     if (segment > 0) await wal.rotate()
-    for (let n = 0; n < 4; n++) await wal.append(`entry ${segment}-${n}`)
+    for (let n = 0; n < 4; n++) if ((await wal.append(`entry ${segment}-${n}`)) === watermark) clock.advance(10)
   }
   if (isClosed) await wal.close()
   const left = isClosed ? fs : fs.kill()
@@ -82,11 +85,15 @@ describe.each(['binary', 'ndjson'] as const)(
       expect(await rejection(openLog(fs))).toMatchObject(lost)
     })
 
-    it('does not claim an exact range if only a bound is known', async () => {
-      const { fs, paths } = await threeSegments(format, false)
+    it.each([
+      [8, /unknown .* 9/],
+      [9, /entry 9 at least/],
+      [11, /9 to 11 at least/],
+    ])('does not claim an exact range if the watermark is at entry %i', async (watermark, message) => {
+      const { fs, paths } = await threeSegments(format, false, watermark)
       fs.remove(paths[2]!)
       const [finding] = (await verifyWal(directory, { fileSystem: fs })).findings
-      expect(finding!.message).toMatch(/unknown .* 9|9 to \d+ at least/)
+      expect(finding!.message).toMatch(message)
     })
 
     it('salvages entries that end in zeros from a corrupt last commit', async () => {
