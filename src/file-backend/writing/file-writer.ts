@@ -21,6 +21,7 @@ import { PublishDeclined } from '../../segments/writing/publish.js'
 import { isRetryableNoSpace } from '../../segments/writing/reserve.js'
 import type { FilledSegment, SegmentStore } from '../../segments/writing/segment-store.js'
 import type { SegmentWriter } from '../../segments/writing/segment-writer.js'
+import { bestEffort } from '../../util/promises.js'
 import type { FileKeyIndex } from '../keys/key-index.js'
 import { unreadable } from '../reading/errors.js'
 import type { DiskUsage } from '../retention/disk-usage.js'
@@ -243,9 +244,9 @@ export class FileWriter<In> extends LogWriter<In, FileCommit> {
       ends = await this.#write(commits)
     } catch (error) {
       const cause = error instanceof PublishDeclined ? error.cause : error
-      if (isNoSpace(cause)) this.#onNoSpace(cause)
-      else this.failWhile('writing', cause)
-      return undefined
+      if (!isNoSpace(cause)) return void this.failWhile('writing', cause)
+      await this.#leaveNothingToCopy()
+      return void this.#onNoSpace(cause)
     }
     try {
       const { offset } = ends.at(-1)!
@@ -257,6 +258,15 @@ export class FileWriter<In> extends LogWriter<In, FileCommit> {
       this.failWhile('syncing', error)
       return undefined
     }
+  }
+
+  /**
+   * Many programs exit on a full disk. Recovery would then copy each intact commit past the watermark, which can need more
+   * than the reserve. The failed write may have left such commits, and the watermark may lag or have found no space.
+   */
+  async #leaveNothingToCopy(): Promise<void> {
+    await bestEffort(this.#discardPartialWrite())
+    await bestEffort(this.store.flushWatermarkOrFail())
   }
 
   get #syncsEveryCommit(): boolean {

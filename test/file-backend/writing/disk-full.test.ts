@@ -2,7 +2,7 @@ import { describe, expect, it, vi } from 'vitest'
 import { internalsOf } from '../../../src/common/internals.js'
 import type { WalOptions } from '../../../src/common/types/opening.js'
 import { DiskSwitch } from '../../../src/extensions/testing/disk-switch.js'
-import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
+import { SimulatedFileSystem, type SimulatedOperation } from '../../../src/extensions/testing/index.js'
 import type { FileLog } from '../../../src/file-backend/file-log.js'
 import { range } from '../../helpers/log-fixture.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
@@ -140,6 +140,36 @@ it('reserveBytes: 0 deletes existing reserve files', async () => {
   }
 })
 
+describe('a process that exits at its pause leaves nothing for recovery to copy', () => {
+  const large = 'x'.repeat(300_000)
+  const noSpace = { error: 'ENOSPC', sticky: true } as const
+  const writeTo = (name: string) => (call: SimulatedOperation) => call.kind === 'write' && call.path.endsWith(name)
+
+  it.each<[string, (fs: SimulatedFileSystem) => unknown]>([
+    [
+      'the failed write has left an intact commit',
+      fs => fs.failNth(2, { ...noSpace, applied: true, filter: writeTo('.wal') }),
+    ],
+    [
+      'the watermark needs the reserve',
+      fs => {
+        const isReserveWhole = () => fs.contents('/log/reserve-1').length === 65_536
+        fs.failNth(1, { ...noSpace, filter: call => writeTo('watermark')(call) && isReserveWhole() })
+        fs.failNth(2, { ...noSpace, filter: writeTo('.wal') })
+      },
+    ],
+  ])('if %s', async (_, prepare) => {
+    const { fs, wal } = await setUp({ reserveBytes: 256 << 10 })
+    prepare(fs)
+    await wal.append(large)
+    wal.submit(large)
+    const left = await new Promise<SimulatedFileSystem>(resolve => wal.once('pause', () => resolve(fs.kill())))
+    left.capacityBytes = left.usedBytes
+    await using again = await openLog(left)
+    expect([again.lastIndex, again.recoveryReport.copiedEntries]).toEqual([2, 0])
+  })
+})
+
 describe('close() on a full disk', () => {
   it('rejects pending appends, releases the lock and preserves acknowledged entries', async () => {
     const { disk, wal, open } = await setUp()
@@ -164,6 +194,8 @@ describe('close() on a full disk', () => {
     })
     const rejected = walError(wal.append('rejected'), 'WAL_NO_SPACE')
     await until(() => wal.status === 'paused')
+    // The first attempt to remove the write of the last try fails.
+    fs.failNth(1, { error: 'EIO', filter: ({ kind, path }) => kind === 'truncate' && path.endsWith('.wal') })
     // close() later truncates and syncs again, but the power can fail before that.
     const syncsRejected: boolean[] = []
     fs.slow = ({ kind, path }) => {
