@@ -10,18 +10,17 @@ import { claimArchive, ownerIdOf } from '../archive/ownership.js'
 import type { ShipOptions } from '../types.js'
 import type { ArchiveHold } from './archive-hold.js'
 import { LocalLog } from './local-log.js'
-import type { MaintenanceConfig } from './maintenance.js'
-import { Shipping, type ShippingConfig } from './phases.js'
+import { Maintenance, type MaintenanceConfig } from './maintenance.js'
+import { Shipping } from './phases.js'
 import type { Reporter } from './reporter.js'
-import type { SnapshotUploaderConfig } from './snapshot-uploader.js'
-import type { UploaderConfig } from './uploader.js'
+import { SnapshotUploader, type SnapshotUploaderConfig } from './snapshot-uploader.js'
+import { Uploader, type UploaderConfig } from './uploader.js'
 
 const COLD_SEGMENTS =
   'archived segments are in cold storage, uploading them again. To restore an earlier time, retrieve the cold objects first'
 
 interface OpeningConfig
-  extends Pick<ShippingConfig, 'retryLocal'>,
-    Pick<UploaderConfig, 'emptiedIndex' | 'onUpload' | 'onGap'>,
+  extends Pick<UploaderConfig, 'emptiedIndex' | 'onUpload' | 'onGap'>,
     Pick<SnapshotUploaderConfig, 'onPart' | 'wake'>,
     Pick<MaintenanceConfig, 'onFenced'> {
   wal: WalInternals
@@ -31,15 +30,17 @@ interface OpeningConfig
   signal: AbortSignal
   reporter: Reporter
   hold: Pick<ArchiveHold, 'keepsErased' | 'storeCheckpoint'>
+  /** Repeats an operation after an error of the local disk. */
+  retryLocal: <R>(operation: () => Promise<R>) => Promise<R>
   /** A shipper that is closing does not fence one that has started later. It gets `onSuccessor` instead. */
   startTimeIfClosing: () => number | undefined
   onSuccessor: (error: WalError) => void
 }
 
-/** Claims the archive, and reads what it already has. */
+/** Claims the archive, and reads what it already has. Uploads nothing. */
 export async function openArchive(config: OpeningConfig): Promise<Shipping> {
   const { wal, archive, options, clock, reporter, retryLocal } = config
-  const { emptiedIndex, onUpload, onGap, onPart, wake, onFenced } = config
+  const { emptiedIndex, onGap, onPart, wake, onFenced } = config
   const { objectMaxBytes = 8 << 20, retention } = options
   const { log } = wal
   const fs = wal.fileSystem!
@@ -50,44 +51,48 @@ export async function openArchive(config: OpeningConfig): Promise<Shipping> {
   const { firstIndex } = state.manifest
   const claim = await claimFor(config, local, state)
 
-  return Shipping.resume({
-    retryLocal,
-    snapshots: {
-      archive,
-      fs,
-      logDirectory: log.name,
-      isWriter: log.follower === undefined,
-      partBytes: objectMaxBytes,
-      log: (level, fields, message) => reporter.log(level, fields, message),
-      onPart,
-      wake,
-    },
-    uploader: {
-      archive,
-      local,
-      clock,
-      claim,
-      objectMaxBytes,
-      refreshMs: retention?.refreshMs,
-      firstIndex,
-      emptiedIndex,
-      onUpload,
-      onCold: ({ name }) => reporter.log('warn', { object: name }, COLD_SEGMENTS),
-      onGap,
-    },
-    maintenance: {
-      archive,
-      clock,
-      objectMaxBytes,
-      maxAgeMs: retention?.maxAgeMs,
-      hasDeadline: !config.hold.keepsErased,
-      resumedFrom: claim.time,
-      localFirstIndex: () => Math.min(log.firstIndex, log.segmentInfos()[0]?.firstIndex ?? Infinity),
-      log: (level, fields, message) => reporter.log(level, fields, message),
-      onRetained: retained => reporter.publish('retained', retained),
-      onFenced,
-    },
+  const snapshots = new SnapshotUploader({
+    archive,
+    fs,
+    logDirectory: log.name,
+    isWriter: log.follower === undefined,
+    partBytes: objectMaxBytes,
+    log: (level, fields, message) => reporter.log(level, fields, message),
+    onPart,
+    wake,
   })
+  const uploaderConfig: UploaderConfig = {
+    archive,
+    local,
+    snapshots,
+    clock,
+    claim,
+    objectMaxBytes,
+    refreshMs: retention?.refreshMs,
+    firstIndex,
+    emptiedIndex,
+    onUpload: upload => {
+      maintenance.uploaded(upload.object)
+      config.onUpload(upload)
+    },
+    onCold: ({ name }) => reporter.log('warn', { object: name }, COLD_SEGMENTS),
+    onGap,
+  }
+  const uploader = await retryLocal(() => Uploader.resume(uploaderConfig))
+  const maintenance = new Maintenance({
+    archive,
+    uploader,
+    clock,
+    objectMaxBytes,
+    maxAgeMs: retention?.maxAgeMs,
+    hasDeadline: !config.hold.keepsErased,
+    resumedFrom: claim.time,
+    localFirstIndex: () => Math.min(log.firstIndex, log.segmentInfos()[0]?.firstIndex ?? Infinity),
+    log: (level, fields, message) => reporter.log(level, fields, message),
+    onRetained: retained => reporter.publish('retained', retained),
+    onFenced,
+  })
+  return new Shipping(uploader, snapshots, maintenance)
 }
 
 /** Fences earlier shippers, and stores the hold. Resolves to the claim's header. */

@@ -1,7 +1,7 @@
-import { Maintenance, type MaintenanceConfig } from './maintenance.js'
-import { SnapshotUploader, type SnapshotUploaderConfig } from './snapshot-uploader.js'
+import type { Maintenance } from './maintenance.js'
+import type { SnapshotUploader } from './snapshot-uploader.js'
 import type { Timeline } from './timeline.js'
-import { Uploader, type UploaderConfig } from './uploader.js'
+import type { Uploader } from './uploader.js'
 
 /** A running upload may be outdated, and the next file corrupt or replaced. A busy log could need new ones forever. */
 const CLOSING_SNAPSHOT_ROUNDS = 3
@@ -11,7 +11,6 @@ const CLOSING_SNAPSHOT_ROUNDS = 3
  * phases answer what the public calls ask. Whatever uploads takes a `Shipping`.
  */
 export interface Phase {
-  readonly name: 'opening' | 'shipping'
   readonly uploader: Pick<Uploader, 'shippedIndex' | 'gapAt' | 'hasReached' | 'refreshError'>
   readonly timeline: Pick<Timeline, 'record'>
   readonly snapshots: Pick<
@@ -25,7 +24,6 @@ export interface Phase {
 
 /** Nothing is known to be archived, and nothing runs in the background. */
 export const OPENING: Phase = {
-  name: 'opening',
   uploader: {
     refreshError: undefined,
     shippedIndex: () => 0,
@@ -45,39 +43,18 @@ export const OPENING: Phase = {
   async finish() {},
 }
 
-export interface ShippingConfig {
-  snapshots: SnapshotUploaderConfig
-  uploader: Omit<UploaderConfig, 'snapshots'>
-  maintenance: Omit<MaintenanceConfig, 'uploader'>
-  /** Repeats an operation after an error of the local disk. */
-  retryLocal: <R>(operation: () => Promise<R>) => Promise<R>
-}
-
 /** The parts that work on a claimed archive. */
 export class Shipping implements Phase {
-  readonly name = 'shipping'
   readonly uploader: Uploader
   readonly snapshots: SnapshotUploader
   readonly maintenance: Maintenance
   /** finish() waits for the current refresh. If the next one could begin, that wait might never end. */
   #mayBeginRefresh = true
 
-  private constructor(uploader: Uploader, snapshots: SnapshotUploader, maintenance: Maintenance) {
+  constructor(uploader: Uploader, snapshots: SnapshotUploader, maintenance: Maintenance) {
     this.uploader = uploader
     this.snapshots = snapshots
     this.maintenance = maintenance
-  }
-
-  /** Reads what the archive already has. Uploads nothing. */
-  static async resume(config: ShippingConfig): Promise<Shipping> {
-    const snapshots = new SnapshotUploader(config.snapshots)
-    const onUpload: UploaderConfig['onUpload'] = upload => {
-      maintenance.uploaded(upload.object)
-      config.uploader.onUpload(upload)
-    }
-    const uploader = await config.retryLocal(() => Uploader.resume({ ...config.uploader, snapshots, onUpload }))
-    const maintenance = new Maintenance({ ...config.maintenance, uploader })
-    return new Shipping(uploader, snapshots, maintenance)
   }
 
   get timeline(): Timeline {
