@@ -105,9 +105,19 @@ export function objectRef(first: number, last: number, bytes: number): ObjectRef
   return { name: objectName(first, last), first, last, bytes }
 }
 
-/** The objects to download for `extents`. One that has several consecutive extents is listed once. */
-export function objectsOf(extents: readonly LocatedExtent[]): ObjectRef[] {
-  return extents.map(({ object }) => object).filter((object, i, all) => object !== all[i - 1])
+/** Yields the payload of each object, in order. */
+export type ReadObjects = (objects: readonly ObjectRef[]) => AsyncGenerator<Buffer, void>
+
+/** Yields the bytes of each extent. An object that has several consecutive extents is read once. */
+export async function* readExtents(extents: readonly LocatedExtent[], read: ReadObjects): AsyncGenerator<Buffer, void> {
+  const objects = extents.map(({ object }) => object).filter((object, i, all) => object !== all[i - 1])
+  let next = 0
+  for await (const payload of read(objects)) {
+    for (const { object } = extents[next]!; extents[next]?.object === object; next++) {
+      const { payloadOffset, start, end } = extents[next]!
+      yield payload.subarray(payloadOffset, payloadOffset + end.offset - start)
+    }
+  }
 }
 
 export function markerName({ sequence, time, firstIndex }: PruneMarker): string {

@@ -10,10 +10,10 @@ import {
   Archive,
   archiveRules,
   hasEntries,
-  type LocatedExtent,
   mergeRanges,
   type ObjectRef,
-  objectsOf,
+  type ReadObjects,
+  readExtents,
   storeRule,
 } from './archive.js'
 import { uploadedAfter } from './backlog.js'
@@ -92,9 +92,6 @@ function gapFinding({ firstIndex, lastIndex }: IndexRange): ArchiveFinding {
 
 type Totals = Pick<ArchiveReport, 'objects' | 'bytes' | 'segments'>
 
-/** Checks objects in order, and yields the payload of each. */
-type ReadObjects = (objects: readonly ObjectRef[]) => AsyncGenerator<Buffer, void>
-
 /** Applies the checks of a restore to the newest state, without storing its segments. */
 async function checkNewestState(archive: Archive, lastSequence: number, read: ReadObjects): Promise<ArchiveFinding[]> {
   // By segment salt and end, so that a retry does not download the earlier segments again.
@@ -132,17 +129,6 @@ async function findLostViews(archive: Archive, lastSequence: number, { full }: V
     findings.set(view.name, { kind: loss.kind, object: loss.object, message: describeLoss(view.name, loss) })
   }
   return findings
-}
-
-/** Yields the bytes of each extent. */
-async function* readExtents(extents: readonly LocatedExtent[], read: ReadObjects): AsyncGenerator<Buffer, void> {
-  let next = 0
-  for await (const payload of read(objectsOf(extents))) {
-    for (const { object } = extents[next]!; extents[next]?.object === object; next++) {
-      const { payloadOffset, start, end } = extents[next]!
-      yield payload.subarray(payloadOffset, payloadOffset + end.offset - start)
-    }
-  }
 }
 
 /** Runs a walk that only moves forward, over the file that consists of the next `count` parts. Consumes them all. */

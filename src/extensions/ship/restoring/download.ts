@@ -12,7 +12,7 @@ import { closedManifest } from '../../../segments/backup/staging-directory.js'
 import { CONSUMERS_NAME, segmentName } from '../../../segments/model/name.js'
 import { driveYielding } from '../../../segments/reading/window.js'
 import { withClosing } from '../../../util/promises.js'
-import { type Archive, type ObjectRef, objectsOf } from '../archive/archive.js'
+import { type Archive, type ObjectRef, readExtents } from '../archive/archive.js'
 import { checkSegment, finalCrc } from '../archive/intact.js'
 import type { RestorePoint } from '../archive/object.js'
 import { lossesInPlan, type Plan, type PlannedSegment } from '../archive/plan.js'
@@ -69,12 +69,8 @@ export class SegmentDownloader {
     const total = planBytes(plan)
     let done = jobs.reduce((sum, { planned, local }) => sum + Math.min(local.bytes, planned.offset), 0)
 
-    const objects = objectsOf(jobs.flatMap(({ extents }) => extents))
-    const payloads = prefetch(objects, this.#archive.concurrency, async object => ({
-      object,
-      payload: (await this.#archive.read(object, 'all')).payload,
-    }))
-    let current: { object: ObjectRef; payload: Buffer } | undefined
+    const needed = jobs.flatMap(({ extents }) => extents)
+    const parts = readExtents(needed, objects => this.#readObjects(objects))
 
     try {
       for (const { planned, local, extents } of jobs.filter(({ extents }) => extents.length > 0)) {
@@ -86,18 +82,11 @@ export class SegmentDownloader {
 
         let written = local.bytes
         try {
-          for (const { object, payloadOffset, start, end } of extents) {
-            if (current?.object !== object) {
-              current = (await payloads.next()).value!
-              this.objects++
-            }
+          for (const { start, end } of extents) {
+            const bytes = (await parts.next()).value!
             const from = Math.max(start, written)
             const to = Math.min(end.offset, planned.offset)
-            await writeFully(
-              file,
-              current.payload.subarray(payloadOffset + from - start, payloadOffset + to - start),
-              from,
-            )
+            await writeFully(file, bytes.subarray(from - start, to - start), from)
             done += to - written
             written = to
             onProgress?.({ done, total, unit: 'bytes' })
@@ -108,10 +97,18 @@ export class SegmentDownloader {
         }
       }
     } finally {
-      await payloads.return()
+      await parts.return()
     }
 
     await syncDirectory(this.#fs, this.#directory)
+  }
+
+  async *#readObjects(objects: readonly ObjectRef[]): AsyncGenerator<Buffer, void> {
+    const archive = this.#archive
+    for await (const { payload } of prefetch(objects, archive.concurrency, object => archive.read(object, 'all'))) {
+      this.objects++
+      yield payload
+    }
   }
 
   /** Rejects with WAL_CORRUPT unless the files of a complete, downloaded plan form an intact log. */
