@@ -2,7 +2,7 @@ import type { Identity } from '../../../common/backend/file-system.js'
 import { errnoError } from './errors.js'
 import { FileNode } from './file-node.js'
 import { toSimulatedPath } from './path.js'
-import { Survival } from './survival.js'
+import { pickSurvival } from './survival.js'
 
 /** The entries of a directory as processes see them, and as they are on disk. */
 interface DirectoryNode {
@@ -199,19 +199,19 @@ export class Disk {
   }
 
   powerLoss(seed: number): void {
-    const survival = new Survival(seed, this.#unsynced())
+    const keeps = pickSurvival(seed, this.#unsynced())
     const lost = new Set<string>()
     for (const change of this.#nameChanges) {
       const keys = change.entries.map(keyOf)
       // A change that depends on a lost change is lost too.
-      if (keys.some(key => lost.has(key)) || !survival.keeps(change.sequence)) for (const key of keys) lost.add(key)
+      if (keys.some(key => lost.has(key)) || !keeps(change.sequence)) for (const key of keys) lost.add(key)
       else this.#makeDurable(change)
     }
     this.#nameChanges = []
     this.#failedChanges.clear()
     for (const node of this.#nodes.values()) if (node.kind === 'directory') restore(node)
     this.#removeUnreachable()
-    for (const node of this.#nodes.values()) if (node.kind === 'file') node.powerLoss(survival)
+    for (const node of this.#nodes.values()) if (node.kind === 'file') node.powerLoss(keeps)
   }
 
   /** Durably creates or replaces a file. */

@@ -1,6 +1,6 @@
 import { PAGE_BYTES, Pages } from './pages.js'
 import type { Random } from './random.js'
-import type { Survival } from './survival.js'
+import { type Survival, survivingCount } from './survival.js'
 
 /** The unit of atomic writes: after a power loss, each sector is either old or new. */
 const SECTOR_BYTES = 512
@@ -137,7 +137,10 @@ export class FileNode {
     if (this.#changes.length > 0) {
       const size = this.#survivingSize(survival)
       for (const [sector, changes] of this.#changesBySector()) {
-        const seen = survival.versions(changes.map(change => change.sequence))
+        const seen = survivingCount(
+          survival,
+          changes.map(change => change.sequence),
+        )
         for (const change of changes.slice(0, seen)) this.#applyToSector(change, sector)
       }
       this.#diskSize = size
@@ -220,7 +223,7 @@ export class FileNode {
       sizes.push(next)
       sequences.push(change.sequence)
     }
-    return sizes[survival.versions(sequences)] as number
+    return sizes[survivingCount(survival, sequences)] as number
   }
 
   /** Groups the changes by sector, in order. Omits poisoned sectors, which cannot reach the disk. */

@@ -1,31 +1,21 @@
 import { Random } from './random.js'
 
-/**
- * Decides which unsynced changes survive a power loss. Independent random choices would rarely produce the orderly
- * outcomes that are common on real disks, so the seed first selects a pattern. Seed 0 keeps nothing and seed 1
- * everything.
- */
-export class Survival {
-  /** Whether the change with this sequence number survives, ignoring its dependencies. May draw random numbers. */
-  readonly keeps: (sequence: number) => boolean
+/** Whether the change with this sequence number survives a power loss, ignoring its dependencies. May draw random numbers. */
+export type Survival = (sequence: number) => boolean
 
-  /** `unsynced` lists the sequence numbers of the unsynced changes in ascending order. */
-  constructor(seed: number, unsynced: readonly number[]) {
-    this.keeps = pickPattern(seed, unsynced)
-  }
-
-  /** Given the ordered changes to one sector or file size, returns how many of them reached the disk. */
-  versions(sequences: readonly number[]): number {
-    let seen = sequences.length
-    // Writeback copies a sector at one point in time, so a prefix of its changes survives.
-    while (seen > 0 && !this.keeps(sequences[seen - 1] as number)) seen--
-    return seen
-  }
+/** Given the ordered changes to one sector or file size, returns how many of them reached the disk. */
+export function survivingCount(keeps: Survival, sequences: readonly number[]): number {
+  // Writeback copies a sector at one point in time, so a prefix of its changes survives.
+  return sequences.findLastIndex(keeps) + 1
 }
 
 const PROBABILITIES = [0.5, 0.5, 0.1, 0.9, 0.97]
 
-function pickPattern(seed: number, unsynced: readonly number[]): Survival['keeps'] {
+/**
+ * Independent random choices would rarely produce the orderly outcomes that are common on real disks, so the seed first
+ * selects a pattern. Seed 0 keeps nothing and seed 1 everything. `unsynced` has the changes' sequence numbers in ascending order.
+ */
+export function pickSurvival(seed: number, unsynced: readonly number[]): Survival {
   if (seed === 0) return () => false
   if (seed === 1) return () => true
   const random = new Random(seed)
