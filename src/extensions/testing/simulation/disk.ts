@@ -245,27 +245,17 @@ export class Disk {
   }
 
   #makeDurable(change: NameChange): void {
-    for (const { directory, name, node } of change.entries) {
-      const durable = this.#directory(directory)?.durable
-      if (node === undefined) durable?.delete(name)
-      else durable?.set(name, node)
-    }
+    for (const { directory, name, node } of change.entries) setName(this.#directory(directory)?.durable, name, node)
   }
 
   #changeNames(entries: Entry[]): void {
-    for (const { directory, name, node } of entries) {
-      const visible = this.#directory(directory)?.visible
-      if (node === undefined) visible?.delete(name)
-      else visible?.set(name, node)
-    }
+    for (const { directory, name, node } of entries) setName(this.#directory(directory)?.visible, name, node)
     this.#nameChanges.push({ sequence: this.nextSequence(), entries })
   }
 
   #setDurably({ directory, name }: ResolvedPath, node: number | undefined): void {
-    for (const names of [directory.visible, directory.durable]) {
-      if (node === undefined) names.delete(name)
-      else names.set(name, node)
-    }
+    setName(directory.visible, name, node)
+    setName(directory.durable, name, node)
     const key = keyOf({ directory: directory.id, name })
     this.#nameChanges = this.#nameChanges.filter(change => !change.entries.some(other => keyOf(other) === key))
   }
@@ -340,6 +330,11 @@ function cloneNode(node: Node): Node {
   if (node.kind === 'file') return node.clone()
   if (node.kind === 'other') return node
   return { kind: 'directory', id: node.id, visible: new Map(node.visible), durable: new Map(node.durable) }
+}
+
+function setName(names: Map<string, number> | undefined, name: string, node: number | undefined): void {
+  if (node === undefined) names?.delete(name)
+  else names?.set(name, node)
 }
 
 function restore(directory: DirectoryNode): void {

@@ -106,9 +106,8 @@ export class FileNode {
 
   /** Persists the changes with a sequence below `before`. */
   sync(before: number): void {
-    const [now, later] = split(this.#changes, change => change.sequence < before)
-    for (const change of now) this.#writeToDisk(change)
-    this.#changes = later
+    for (const change of this.#changes) if (change.sequence < before) this.#writeToDisk(change)
+    this.#changes = this.#changes.filter(change => change.sequence >= before)
   }
 
   /**
@@ -261,11 +260,4 @@ function* sectorRange(position: number, length: number): Generator<number> {
 
 function dropFrom(sectors: Set<number>, length: number): void {
   for (const sector of sectors) if ((sector + 1) * SECTOR_BYTES > length) sectors.delete(sector)
-}
-
-function split<T>(items: readonly T[], test: (item: T) => boolean): [T[], T[]] {
-  const yes: T[] = []
-  const no: T[] = []
-  for (const item of items) (test(item) ? yes : no).push(item)
-  return [yes, no]
 }
