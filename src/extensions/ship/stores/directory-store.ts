@@ -41,8 +41,7 @@ class DirectoryStore implements ArchiveStore {
   }
 
   putIfAbsent(name: string, bytes: Uint8Array, { signal }: StoreCallOptions = {}): Promise<'created' | 'exists'> {
-    return this.#request(`storing ${name}`, async () => {
-      signal?.throwIfAborted()
+    return this.#request(`storing ${name}`, signal, async () => {
       const path = this.#path(name)
       await this.#makeDirectory(dirname(path))
       if ((await fs.stat(path)) !== undefined) {
@@ -70,8 +69,7 @@ class DirectoryStore implements ArchiveStore {
   }
 
   get(name: string, { range, signal }: StoreGetOptions = {}): Promise<Uint8Array | undefined> {
-    return this.#request(`reading ${name}`, async () => {
-      signal?.throwIfAborted()
+    return this.#request(`reading ${name}`, signal, async () => {
       const file = await fs.open(this.#path(name), 'read').catch(ignoreMissing)
       if (file === undefined) return this.#assertMounted()
       return withClosing(file, async () => {
@@ -86,8 +84,7 @@ class DirectoryStore implements ArchiveStore {
   }
 
   delete(name: string, { signal }: StoreCallOptions = {}): Promise<void> {
-    return this.#request(`deleting ${name}`, async () => {
-      signal?.throwIfAborted()
+    return this.#request(`deleting ${name}`, signal, async () => {
       // A killed shipper leaves a temporary file, whose entries must not outlive pruning. If it belongs to an upload that
       // is still running, that upload fails and is retried.
       for (const temporary of this.#temporaryFiles.get(folderOf(name))?.splice(0) ?? [])
@@ -98,8 +95,7 @@ class DirectoryStore implements ArchiveStore {
   }
 
   list(prefix: string, { signal, heartbeat }: StoreCallOptions = {}): Promise<StoredObject[]> {
-    return this.#request(`listing ${prefix}`, async () => {
-      signal?.throwIfAborted()
+    return this.#request(`listing ${prefix}`, signal, async () => {
       const folder = folderOf(prefix)
       const names = (await fs.list(this.#path(folder)).catch(ignoreMissing)) ?? (await this.#assertMounted()) ?? []
       // Retention and pruning delete on the word of a listing, and a killed process may not have synced its last name.
@@ -150,8 +146,9 @@ class DirectoryStore implements ArchiveStore {
     this.#knownDirectories.add(path)
   }
 
-  async #request<R>(operation: string, work: () => Promise<R>): Promise<R> {
+  async #request<R>(operation: string, signal: AbortSignal | undefined, work: () => Promise<R>): Promise<R> {
     try {
+      signal?.throwIfAborted()
       return await work()
     } catch (error) {
       if (error instanceof StoreError || (error as Error).name === 'AbortError') throw error
