@@ -1,5 +1,5 @@
 import { createHash, timingSafeEqual } from 'node:crypto'
-import { isAsset } from './assets.js'
+import { ASSETS } from './assets.js'
 import { HttpError, type HttpRequest } from './http.js'
 import type { InspectorOptions } from './options.js'
 
@@ -29,7 +29,7 @@ export class Guard {
       )
     this.#checkHost(request)
     // The page's files are the same for every log, and a browser has no token to send when it reloads them.
-    const isPage = isAsset(request.path)
+    const isPage = ASSETS.has(request.path)
     if (!isPage && !this.#hasToken(request))
       throw new HttpError(401, 'Missing or invalid token. Open the URL with the token that was printed at the start.')
     if (request.method !== 'GET' && request.method !== 'HEAD') this.#checkOrigin(request)

@@ -2,7 +2,7 @@ import { brotliDecompressSync } from 'node:zlib'
 import { WalError } from '../../common/errors.js'
 import { isolateFailure, previewSeek, type SeekTarget, seekConsumer } from '../admin/consumer-changes.js'
 import { FilterError } from '../admin/filter.js'
-import { findAsset } from './assets.js'
+import { ASSETS } from './assets.js'
 import { changeConsumer, consumerToChange } from './changes.js'
 import { exportEntries, indexAt, MAX_PAGE_ENTRIES, readEntry, readRows, searchEntries } from './entries.js'
 import { confirmTrim, deleteConsumer, listHolds, previewDeletion, trim } from './freeing.js'
@@ -78,14 +78,15 @@ function findRoute(name: string): Route<Session> | undefined {
 
 function serveAsset({ method, path, redirect, header }: HttpRequest): HttpResponse {
   if (redirect !== undefined) return { ...textResponse(308, redirect), headers: { location: redirect } }
-  const asset = findAsset(path)
+  const asset = ASSETS.get(path)
   if (asset === undefined) return textResponse(404, 'Not found.')
   if (method !== 'GET' && method !== 'HEAD') return textResponse(405, 'Method not allowed.')
   const headers = { 'content-type': asset.type }
+  const brotli = Buffer.from(asset.base64, 'base64')
   // Browsers may not offer Brotli over plain HTTP.
   if (/\bbr\b/.test(header('accept-encoding') ?? ''))
-    return { status: 200, headers: { ...headers, 'content-encoding': 'br' }, body: asset.brotli }
-  return { status: 200, headers, body: brotliDecompressSync(asset.brotli) }
+    return { status: 200, headers: { ...headers, 'content-encoding': 'br' }, body: brotli }
+  return { status: 200, headers, body: brotliDecompressSync(brotli) }
 }
 
 function targetParam(query: URLSearchParams): SeekTarget {
