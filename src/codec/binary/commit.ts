@@ -4,15 +4,9 @@ import { allocateMemory, type EntryPositions, type Memory, POSITION_MASK, type W
 import { indexSeed, readU64, writeU64 } from '../bytes/u64.js'
 import { HEADS_AT, wasmCodec } from '../bytes/wasm.js'
 import { getEpoch, putEpoch } from '../metadata/segment-header.js'
-import {
-  type CommitFraming,
-  type CommitProbe,
-  type EpochRecord,
-  FLAG_IN_TRANSACTION,
-  type RecordFraming,
-} from '../record/format.js'
+import type { CommitFraming, CommitProbe, EpochRecord, RecordFraming } from '../record/format.js'
 import { producerBytes, readProducer, writeProducer } from '../record/producer-state.js'
-import { ENTRY_HEADER_BYTES, TRANSACTION_ID_BYTES } from './entry.js'
+import { payloadEndAt } from './entry.js'
 
 /* Commit headers, epoch records and producer records of the binary format. See binary.ts for the layout. */
 
@@ -142,14 +136,7 @@ export function bodyCrcFromLengths(memory: Memory, from: number, end: number): n
   let crc = 0
   for (let position = from; position < end; ) {
     crc = crc32(bytes, position, position + 8, crc)
-    position = (dataEndAt(memory, position) + 7) & ~7
+    position = (payloadEndAt(memory, position) + 7) & ~7
   }
   return crc
-}
-
-/** End of the payload of an entry that this process serialized. Does not validate the length. */
-export function dataEndAt({ words }: Memory, position: number): number {
-  const word = position >> 2
-  const extra = (words[word + 2]! & FLAG_IN_TRANSACTION) === 0 ? 0 : TRANSACTION_ID_BYTES
-  return position + ENTRY_HEADER_BYTES + extra + words[word + 1]!
 }

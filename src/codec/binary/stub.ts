@@ -2,7 +2,7 @@ import { crc32 } from '../bytes/crc32.js'
 import type { Memory } from '../bytes/memory.js'
 import { ATTRIBUTE_FLAGS, FLAG_ERASED } from '../record/format.js'
 import { attributeFlags, splitPayload, storedPayload, stubAttributes } from '../record/stored-payload.js'
-import { dataEndAt } from './commit.js'
+import { payloadEndAt } from './entry.js'
 
 const CHECKSUM_BYTES = 4
 const NO_DATA = Buffer.alloc(0)
@@ -19,7 +19,7 @@ export function eraseEntry(memory: Memory, position: number): boolean {
   const { bytes, words } = memory
   const word = position >> 2
   const flags = words[word + 2]!
-  const end = dataEndAt(memory, position)
+  const end = payloadEndAt(memory, position)
   const start = end - words[word + 1]!
   const patchAt = end - CHECKSUM_BYTES
   // Malformed attributes make the entry unreadable, so there is nothing to keep.
