@@ -69,16 +69,14 @@ export function checkUniqueBy(call: string, log: LogBackend<unknown, never>, opt
   if (call === 'appendTo()' && log.storedEntries === undefined) throw uniqueByCannotWait()
 }
 
-/** Only the owner can look an id up. */
-export function uniqueByOnSharedLog(call: string): WalError {
-  return invalidOption(`${call} cannot use 'uniqueBy' on a shared log. Write from one process that uses openWal()`)
-}
-
-/** Another process may write the segments, and it does not have the function's results. */
-export function rotateByOnSharedLog(call: string): WalError {
-  return invalidOption(
-    `${call} cannot use 'rotateBy' on a shared log. Remove the option, or write from one process that uses openWal()`,
-  )
+/** Another process may write the segments. It lacks the results of `rotateBy`, and only it can look an id up. */
+export function checkSharedInput(call: string, { rotateBy, uniqueBy }: StreamInputOptions): void {
+  if (rotateBy !== undefined)
+    throw invalidOption(
+      `${call} cannot use 'rotateBy' on a shared log. Remove the option, or write from one process that uses openWal()`,
+    )
+  if (uniqueBy !== undefined)
+    throw invalidOption(`${call} cannot use 'uniqueBy' on a shared log. Write from one process that uses openWal()`)
 }
 
 /** appendTo() appends each value at once, but only the owner knows the stored sequence. */
