@@ -44,7 +44,6 @@ export interface ProducerLog<In, Result> extends Pick<LogReader<unknown>, 'name'
     readonly builder: LogControl['builder']
     readonly conditions: Pick<AcceptedState, 'lease'>
   }
-  readonly isShared?: boolean
   /** Set only for a shared log. Any other log reads its own entries. */
   readonly sharedReader?: LogReader<unknown>
 }
@@ -70,7 +69,7 @@ export class StreamProducers<In, Result = IndexRange> {
     this.#wording = {
       input,
       hasOnInvalid: streamOptions.onInvalid !== undefined,
-      canUseUniqueBy: input !== 'batch' && key === undefined && !log.isShared,
+      canUseUniqueBy: input !== 'batch' && key === undefined && log.sharedReader === undefined,
       changedRecords: (streamOptions as SplitterOptions)[REMEDIES]?.changedRecords,
     }
     this.#options = options && { ...options }
