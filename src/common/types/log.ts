@@ -399,8 +399,8 @@ export interface Wal<out T, in In = T> extends WalBase<T>, AppendableWal<T, In> 
   drained(options?: WaitOptions): Promise<void>
   /**
    * Resolves when every entry accepted before the call is on stable storage. Concurrent calls share one fsync. It shares a
-   * commit with concurrent appends, as the end of a write stream does, and fails if that commit fails. In a full log, it
-   * waits until there is space, so pass a `signal` as a deadline.
+   * commit with concurrent appends, as the end of a write stream does, and fails if that commit fails. If accepted entries
+   * are waiting for space, it waits with them, so pass a `signal` as a deadline.
    * @throws `WAL_FAILED`, `WAL_CLOSED`, `WAL_NO_SPACE` if the log is closed while it is full, the signal's reason, or
    * `WAL_UNSUPPORTED` on JetStream with `durability: 'quorum'`.
    */
@@ -411,6 +411,7 @@ export interface Wal<out T, in In = T> extends WalBase<T>, AppendableWal<T, In> 
   /**
    * Seals the active segment and starts a new one. Resolves with the sealed segment, or undefined if it was empty.
    * If retention now has segments to delete, it waits for that, unless the deletion is queued behind writes.
+   * It rejects if the log is paused. If earlier entries find no space after the call, it waits with them.
    * @throws `WAL_NO_SPACE`, `WAL_IO`, `WAL_FAILED`, `WAL_CLOSED`, or `WAL_UNSUPPORTED` on JetStream.
    */
   rotate(): Promise<SegmentInfo | undefined>

@@ -28,7 +28,7 @@ const RULES = {
   rotation: { role: 'work', passes: [], runsBeforePause: true },
   /** A rotation for compact() or close(). compact() blocks compression, for which a write may be waiting. */
   seal: { role: 'work', passes: ['space'], isUrgent: true, runsBeforePause: true },
-  /** truncateAfter() or reset(). It cannot overtake, and may be all that would free space, so a pause rejects it. */
+  /** truncateAfter() or reset(). It blocks appends, and only it may free space, so a wait could deadlock. A pause rejects it. */
   barrier: { role: 'work', passes: [] },
   /** truncateBefore(), if `mayPass`. If it passed a gate, power loss could lose the snapshot that precedes it. */
   'head-truncation': { role: 'work', passes: ['space'] },

@@ -5,7 +5,7 @@ import type { SimulatedOperation } from './simulation/operation.js'
  * The outcome of segment writes:
  * - `'ok'`: they succeed.
  * - `'held'`: they stay in flight until the state changes. `close()` waits for them.
- * - `'full'`: they fail with ENOSPC, which pauses the log.
+ * - `'full'`: they fail with ENOSPC, which pauses the log at its next append.
  * - `'broken'`: they fail with EIO, which fails the log.
  */
 export type MemoryDisk = 'ok' | 'held' | 'full' | 'broken'

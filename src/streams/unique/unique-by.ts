@@ -155,7 +155,7 @@ export class UniqueBy {
 
   // ---- The log
 
-  /** A lookup changes nothing, so it can be repeated. The error of a log that has failed is final. */
+  /** Appends, skips or refuses the record. After 'unloaded', nothing has changed, so the call can be repeated. */
   store(candidate: Candidate): Outcome {
     // A log that has failed or closed cannot vouch for a repeat either.
     this.#log.writer.assertOpen()

@@ -95,7 +95,10 @@ export class WithBackpressure extends Pacing {
     return producers.load() ?? this.#waitForRoom()
   }
 
-  /** The chunks are accepted, so the callback succeeds. If the log fails during the wait, that destroys the stream. */
+  /**
+   * `callback` is that of `_write()`, which only requests the next chunk. The user's waits for the commit: see reporting.ts.
+   * If the log fails during the wait, that destroys the stream.
+   */
   acknowledge(chunks: number, callback: Callback): void {
     this.#chunksThisTurn += chunks
     if (this.#log.writer.backlog.needsDrain) this.#acknowledgeAfter(this.#waitForRoom(), callback)

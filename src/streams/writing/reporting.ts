@@ -16,7 +16,7 @@ type ReportingClass<Options, Stream> = new (
  * Extends a stream class with what its Appender reports: the totals, and the commit of each write. writable() and
  * transform() have different base classes, so they cannot inherit this from a common one.
  */
-export function withReport<Options, Stream extends Writable>(Base: new (options: Options) => Stream) {
+export function withCommitReport<Options, Stream extends Writable>(Base: new (options: Options) => Stream) {
   class ReportingStream extends (Base as new (options: Options) => Writable) implements Reporting {
     readonly #appender: Appender<unknown, unknown>
     /** By their number, the callbacks that have their outcome, and wait for an earlier one. */
