@@ -1,36 +1,22 @@
-import { cpSync, rmSync } from 'node:fs'
-import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
-import { beforeEach, describe, expect, it, vi } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { z } from 'zod'
 import { MergedFilter } from '../../src/codec/keys/merged-filter.js'
 import { verifyWal } from '../../src/extensions/admin/index.js'
-import { json, openWal } from '../../src/index.js'
-import { IS_WINDOWS } from '../helpers/platform.js'
-import { fromRoot } from '../helpers/project.js'
-import { tempDirectory } from '../helpers/temp-directory.js'
+import { json } from '../../src/index.js'
+import { useCopyOf } from './copy.js'
 
 /**
  * What release 0.4 (commit 4eff08bce) added to the format: corrections, the digest of an id's spelling, and merged key
  * filters. write-corrections.mjs shows what the logs contain. Every later release must read them, so never regenerate them.
  */
-const FOLDER = fromRoot('test', 'golden', 'format-0.4-corrections')
+const { pathOf, open } = useCopyOf('format-0.4-corrections')
 
-let root: string
-beforeEach(() => {
-  root = tempDirectory('golden')
-  cpSync(FOLDER, root, { recursive: true })
-  return () => rmSync(root, { recursive: true })
-})
-
-/** Windows has another kind of lock, and cannot tell that the one from Linux is stale. */
-const open = <T>(name: string, options = {}) =>
-  openWal(join(root, name), { encoding: json<T>(), forceUnlock: IS_WINDOWS, ...options })
 const uniqueBy = ({ id }: { id: string }) => id
 
 describe('the files of release 0.4', () => {
   it.each(['binary', 'ndjson', 'spellings', 'filter'])('verify: %s', async name => {
-    expect((await verifyWal(join(root, name))).findings).toEqual([])
+    expect((await verifyWal(pathOf(name))).findings).toEqual([])
   })
 
   it.each(['binary', 'ndjson'])('keep their corrections, and take only a newer one: %s', async name => {

@@ -1,24 +1,19 @@
-import { cpSync, rmSync } from 'node:fs'
-import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { firstValueFrom } from 'rxjs'
-import { beforeEach, describe, expect, it } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import { z } from 'zod'
 import { verifyWal } from '../../src/extensions/admin/index.js'
-import { aggregates, json, openWal, structured } from '../../src/index.js'
+import { aggregates, json, structured } from '../../src/index.js'
 import { scanLog } from '../../src/rxjs.js'
 import { walrus } from '../helpers/cli/in-process.js'
-import { fakeLogger } from '../helpers/fake-logger.js'
-import { IS_WINDOWS } from '../helpers/platform.js'
-import { fromRoot } from '../helpers/project.js'
-import { tempDirectory } from '../helpers/temp-directory.js'
+import { useCopyOf } from './copy.js'
 
 /**
  * What release 0.3 (commit 16c17e1af) added to the format: ids, the highest key of a segment, the time of the newest
  * record, the fact of retention, null prototypes, encoded states and the report of a full log. write-ids.mjs shows what
  * the logs contain. Every later release must read them, so never regenerate them.
  */
-const FOLDER = fromRoot('test', 'golden', 'format-0.3-ids')
+const { pathOf, open } = useCopyOf('format-0.3-ids')
 
 interface Payment {
   id: string | number
@@ -26,16 +21,6 @@ interface Payment {
   revision: number
 }
 
-let root: string
-beforeEach(() => {
-  root = tempDirectory('golden')
-  cpSync(FOLDER, root, { recursive: true })
-  return () => rmSync(root, { recursive: true })
-})
-
-/** Windows has another kind of lock, and cannot tell that the one from Linux is stale. */
-const open = <T>(name: string, options = {}) =>
-  openWal(join(root, name), { encoding: json<T>(), logger: fakeLogger().logger, forceUnlock: IS_WINDOWS, ...options })
 const uniqueBy = ({ id }: { id: string | number }) => id
 
 describe.each([
@@ -53,7 +38,7 @@ describe.each([
       await pipeline([added, ...[...payments].reverse()], wal.writable({ uniqueBy }))
       expect((await wal.replay().toArray()).map(({ data }) => data)).toEqual([...payments, added])
     }
-    expect((await verifyWal(join(root, name))).findings).toEqual([])
+    expect((await verifyWal(pathOf(name))).findings).toEqual([])
   })
 
   it('take corrections', async () => {
@@ -111,7 +96,7 @@ describe('the files of release 0.3', () => {
   })
 
   it('have every entry of a log that was full when it was closed', async () => {
-    expect(await walrus(['info', join(root, 'paused')])).toMatchObject({ out: expect.stringContaining('full') })
+    expect(await walrus(['info', pathOf('paused')])).toMatchObject({ out: expect.stringContaining('full') })
     await using wal = await open('paused')
     expect(await wal.replay().toArray()).toHaveLength(wal.lastIndex)
     expect(wal.lastIndex).toBe(117)

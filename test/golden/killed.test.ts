@@ -1,26 +1,23 @@
-import { cpSync, readdirSync, rmSync } from 'node:fs'
-import { join } from 'node:path'
+import { readdirSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import zlib from 'node:zlib'
 import { firstValueFrom } from 'rxjs'
-import { beforeEach, describe, expect, it } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import { verifyWal } from '../../src/extensions/admin/index.js'
 import { directoryStore, restoreWal, shipWal, verifyArchive } from '../../src/extensions/ship/index.js'
-import { aggregates, followWal, json, openWal, readModel, snapshotStore, type Wal } from '../../src/index.js'
+import { aggregates, followWal, json, readModel, snapshotStore, type Wal } from '../../src/index.js'
 import { scanLog } from '../../src/rxjs.js'
-import { fakeLogger } from '../helpers/fake-logger.js'
-import { HAS_SQLITE, IS_WINDOWS } from '../helpers/platform.js'
-import { fromRoot } from '../helpers/project.js'
+import { HAS_SQLITE } from '../helpers/platform.js'
 import { connectBuiltIn } from '../helpers/projections/sqlite-drivers.js'
-import { tempDirectory } from '../helpers/temp-directory.js'
+import { useCopyOf } from './copy.js'
 
 /**
  * What a service of release 0.1 (commit 508722de) left after SIGKILL: torn commits, preallocated space, unreleased locks,
  * temporary files, and the state of each kind of reader. write-killed.mjs shows what they contain. Every later release
  * must read them, so never regenerate them.
  */
-const FOLDER = fromRoot('test', 'golden', 'format-0.1-killed')
+const { pathOf, open } = useCopyOf('format-0.1-killed')
 const HAS_ZSTD = 'zstdDecompress' in zlib
 const RETENTION = { maxAgeMs: 1000 * 365 * 86_400_000, holdForConsumers: ['sum', 'totals'] }
 
@@ -29,19 +26,9 @@ interface Order {
   note: string
 }
 
-let root: string
-beforeEach(() => {
-  root = tempDirectory('golden')
-  cpSync(FOLDER, root, { recursive: true })
-  return () => rmSync(root, { recursive: true })
-})
-
-/** Windows has another kind of lock, and cannot tell that the one from Linux is stale. */
-const open = <T>(name: string, options = {}) =>
-  openWal(join(root, name), { encoding: json<T>(), logger: fakeLogger().logger, forceUnlock: IS_WINDOWS, ...options })
 const openOrders = (name = 'orders') => open<Order>(name, { retention: RETENTION })
 const appendOrder = (wal: Wal<Order>) => wal.append({ n: 9, note: '' }, { key: 'odd', expectedVersion: 4 })
-const findingsOf = async (name: string) => (await verifyWal(join(root, name))).findings.map(({ kind }) => kind)
+const findingsOf = async (name: string) => (await verifyWal(pathOf(name))).findings.map(({ kind }) => kind)
 
 function ordersUpTo(length: number) {
   return Array.from({ length }, (_, i) => i + 1).map(n => ({
@@ -75,8 +62,8 @@ describe('the logs of a killed service of release 0.1', () => {
     {
       await using wal = await open(name)
       expect(wal.recoveryReport.clean).toBe(false)
-      expect(readdirSync(join(root, name))).not.toContain('next.tmp')
-      expect(readdirSync(join(root, name))).not.toContain('compact.tmp')
+      expect(readdirSync(pathOf(name))).not.toContain('next.tmp')
+      expect(readdirSync(pathOf(name))).not.toContain('compact.tmp')
       expect(await wal.append('new')).toBe(lastIndex + 1)
     }
     expect(await findingsOf(name)).toEqual([])
@@ -85,7 +72,7 @@ describe('the logs of a killed service of release 0.1', () => {
   })
 
   it('give a follower the acknowledged entries before any recovery', async () => {
-    await using follower = await followWal(join(root, 'orders'), { encoding: json<Order>() })
+    await using follower = await followWal(pathOf('orders'), { encoding: json<Order>() })
     expect(await follower.replay().toArray()).toMatchObject(ordersUpTo(8))
   })
 
@@ -135,14 +122,14 @@ describe('the logs of a killed service of release 0.1', () => {
     await appendOrder(wal)
     expect(await querySum(wal)).toEqual({ total: 45, applied: [5, 6, 7, 8, 9] })
 
-    const store = snapshotStore(join(root, 'orders', 'snapshots', 'own'))
+    const store = snapshotStore(pathOf('orders', 'snapshots', 'own'))
     expect(await store.load(wal)).toMatchObject({ index: 4, state: { count: 4 } })
     await store.save(wal, 9, { count: 9 })
     expect(await store.load(wal)).toMatchObject({ index: 9, state: { count: 9 } })
   })
 
   it.runIf(HAS_SQLITE)('continue a read model from its position row', async () => {
-    const database = connectBuiltIn(join(root, 'totals.db'))
+    const database = connectBuiltIn(pathOf('totals.db'))
     const wal = await openOrders()
     const add = database.prepare('UPDATE totals SET total = total + ? WHERE key = ?')
     const totals = readModel(wal, 'totals', {
@@ -208,8 +195,8 @@ describe('the logs of a killed service of release 0.1', () => {
   })
 
   it.runIf(HAS_ZSTD)('have an archive that restores, and that a new shipper continues', async () => {
-    const store = directoryStore(join(root, 'archive'))
-    await restoreWal(store, join(root, 'before'))
+    const store = directoryStore(pathOf('archive'))
+    await restoreWal(store, pathOf('before'))
     await using before = await openOrders('before')
     expect(await before.replay().toArray()).toMatchObject(ordersUpTo(6))
 
@@ -218,7 +205,7 @@ describe('the logs of a killed service of release 0.1', () => {
     await appendOrder(wal)
     await shipper.close()
     expect((await verifyArchive(store, { full: true })).findings).toEqual([])
-    await restoreWal(store, join(root, 'after'))
+    await restoreWal(store, pathOf('after'))
     await using after = await openOrders('after')
     expect(await after.replay().toArray()).toMatchObject([...ordersUpTo(8), { index: 9 }])
     expect(await querySum(after)).toEqual({ total: 45, applied: [5, 6, 7, 8, 9] })
