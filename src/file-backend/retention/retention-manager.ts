@@ -108,6 +108,8 @@ export class RetentionManager {
   #spared = { afterId: 0, id: 0, until: 0 }
   /** Set while somebody waits for `pendingRemoval`. */
   #nextRemoval: Deferred<void> | undefined
+  /** Set while the stored holds cannot be read, which stops every deletion. */
+  #unreadableHold: Obstacle | undefined
   #running = false
   #again = false
   #isStarted = false
@@ -258,6 +260,7 @@ export class RetentionManager {
 
   /** What keeps the oldest segment from being deleted. */
   blockingHolds(): BlockingHolds {
+    if (this.#unreadableHold !== undefined) return describeHolds([], [this.#unreadableHold])
     const oldest = this.#host.segments()[0]!
     const { whenFull } = this.#options!
     try {
@@ -397,7 +400,12 @@ export class RetentionManager {
   /** Only 'drop-oldest' deletes without knowing the stored holds. */
   #refreshHolds(): Promise<unknown> {
     const refreshing = this.holds.refresh()
-    return this.#options!.whenFull === 'pause' ? refreshing : bestEffort(refreshing)
+    if (this.#options!.whenFull !== 'pause') return bestEffort(refreshing)
+    refreshing.then(
+      () => (this.#unreadableHold = undefined),
+      error => (this.#unreadableHold = { label: 'an unreadable hold', step: `${reasonOf(error)}.` }),
+    )
+    return refreshing
   }
 
   /**

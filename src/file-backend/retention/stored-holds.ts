@@ -21,10 +21,10 @@ import { mergeEpochs } from '../../segments/model/epoch.js'
 import { CONSUMERS_NAME, SNAPSHOTS_NAME } from '../../segments/model/name.js'
 import { checkSnapshot } from '../../segments/snapshots/snapshot-file.js'
 import type { LogExtent } from '../../segments/snapshots/snapshot-fit.js'
-import { listSnapshots, listViews } from '../../segments/snapshots/snapshot-folder.js'
+import { type ListedSnapshot, listSnapshots, listViews, placeInLog } from '../../segments/snapshots/snapshot-folder.js'
 import { StoreHolds, storesAmong } from '../../segments/snapshots/store-holds.js'
 import { type Clock, systemClock } from '../../util/clock.js'
-import { settled, withClosing } from '../../util/promises.js'
+import { orUndefined, settled, withClosing } from '../../util/promises.js'
 
 interface DirectoryHoldsConfig {
   fs: FileSystem
@@ -47,7 +47,7 @@ export class DirectoryHolds implements StoredHolds {
     this.#config = config
     this.#consumers = `${directory}/${CONSUMERS_NAME}`
     this.#stores = new StoreHolds({
-      list: store => listSnapshots(fs, directory, store),
+      list: store => listStore(fs, directory, store),
       readIfIntact: path => readIfIntact(fs, path, isWriter),
     })
   }
@@ -101,6 +101,16 @@ export class DirectoryHolds implements StoredHolds {
     const from = found.kind === 'ok' ? firstUnprocessed(found.position, log.epochs) : log.firstIndex
     return [fixedHold(name, holdKind(name), from)]
   }
+}
+
+/** A link that stays in `snapshots/` is no store, because its target counts. Any other may hide a state, so it rejects. */
+function listStore(fs: FileSystem, directory: string, store: string): Promise<ListedSnapshot[]> {
+  return listSnapshots(fs, directory, store).catch(async error => {
+    const target = await orUndefined(fs.realPath?.(`${directory}/${SNAPSHOTS_NAME}/${store}`))
+    const place = target && (await placeInLog(fs, directory, target))
+    if (!place || place === store) throw error
+    return []
+  })
 }
 
 /** A file that cannot be read counts as damaged, which keeps more entries. Its save may not have synced its name. */

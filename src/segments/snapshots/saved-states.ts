@@ -4,13 +4,14 @@ import { markedHolds } from '../../checkpoints/marks.js'
 import type { FileSystem } from '../../common/backend/file-system.js'
 import type { LogHistory } from '../../common/position.js'
 import type { ConsumerInfo } from '../../common/types/consumers.js'
+import { tryGet } from '../../util/try-get.js'
 import { CONSUMERS_NAME, SNAPSHOTS_NAME } from '../model/name.js'
 import { listSnapshotsSync, listViewsSync } from './snapshot-folder.js'
 import { storesAmong } from './store-holds.js'
 
 /**
  * The rows of consumers() for the views of followers and for snapshot stores. It blocks, so it reads only file names.
- * A store whose newest snapshot is damaged therefore holds more than its row says.
+ * A store whose newest snapshot is damaged therefore holds more than its row says. A link or an unreadable folder has no row.
  */
 export function inspectSavedStates(
   fs: FileSystem,
@@ -22,8 +23,8 @@ export function inspectSavedStates(
   const views = markedHolds(files, now, log).filter(({ kind }) => kind === 'follower-view')
   const rows = views.map(({ name, neededFrom }) => savedStateRow(name, 'follower-view', neededFrom - 1, log))
 
-  for (const store of storesAmong(listViewsSync(fs, directory), files)) {
-    const [newest] = listSnapshotsSync(fs, directory, store)
+  for (const store of storesAmong(tryGet(() => listViewsSync(fs, directory)) ?? [], files)) {
+    const [newest] = tryGet(() => listSnapshotsSync(fs, directory, store)) ?? []
     if (newest !== undefined && newest.index + 1 >= log.firstIndex)
       rows.push(savedStateRow(`${SNAPSHOTS_NAME}/${store}`, 'snapshot-store', newest.index, log))
   }
