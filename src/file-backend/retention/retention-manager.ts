@@ -260,14 +260,16 @@ export class RetentionManager {
 
   /** What keeps the oldest segment from being deleted. */
   blockingHolds(): BlockingHolds {
-    if (this.#unreadableHold !== undefined) return describeHolds([], [this.#unreadableHold])
     const oldest = this.#host.segments()[0]!
     const { whenFull } = this.#options!
     try {
       const holds = whenFull === 'pause' && !oldest.isEmpty ? this.holds.needing('limit', oldest.lastIndex) : []
       const others = oldest.lastIndex >= this.#pinnedFrom ? [RUNNING_BACKUP] : []
       if (this.#host.compressionBacklog() !== 'none') others.push(compressionHold(this.#host.compressionError?.()))
-      return describeHolds(holds, others)
+      if (this.#unreadableHold === undefined) return describeHolds(holds, others)
+      // The saved states are from an older listing.
+      const readers = holds.filter(hold => hold.stateName === undefined)
+      return describeHolds(readers, [this.#unreadableHold, ...others])
     } catch {
       return describeHolds([]) // A checkpoint cannot be loaded. Every pass logs that error.
     }
