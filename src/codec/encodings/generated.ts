@@ -109,20 +109,29 @@ function convertedFields(source: unknown, sent: unknown): unknown[] {
   })
 }
 
-/** `default(Date.now())` reads the clock only once, when its module is loaded, but gives each process another value. */
-export function hasCurrentTime(value: unknown): boolean {
-  if (isContainer(value)) return Object.values(value).some(hasCurrentTime)
-  const now = Date.now()
-  const time = typeof value === 'string' ? Date.parse(value) : Number(value)
-  return isTimeOf(now, value) || (time >= performance.timeOrigin && time <= now)
+/**
+ * Whether a default that two runs agree on may still be generated, because it has the current time. A clock that is cut to
+ * days can also give another date, such as an expiry. A stand-in such as '1970-01-01' or '9999-12-31' comes from no clock.
+ */
+export function mayBeFromClock(value: unknown): boolean {
+  if (isContainer(value)) return Object.values(value).some(mayBeFromClock)
+  return isTimeOf(Date.now(), value) || (typeof value === 'string' && /^20[2-9]\d-\d\d\b/.test(value))
 }
 
 const SECOND_MS = 1000
 const MINUTE_MS = 60_000
 const UNITS_MS = [1, SECOND_MS, MINUTE_MS, 60 * MINUTE_MS, 24 * 60 * MINUTE_MS]
+const MAX_EXPIRY_SECONDS = 2 * 366 * 24 * 3600
+
+/** Waits until a clock would give other `values`. An expiry in seconds looks constant until the next second. */
+export function waitForClockOf(values: readonly unknown[]): void {
+  const now = Date.now() / SECOND_MS
+  const mayBeExpiry = values.some(value => typeof value === 'number' && Math.abs(value - now) < MAX_EXPIRY_SECONDS)
+  waitForClock(mayBeExpiry ? SECOND_MS : undefined)
+}
 
 /** Whether the value is `now`, cut to a unit. It may be in seconds, in milliseconds, or a date in UTC or local time. */
-export function isTimeOf(now: number, value: unknown): boolean {
+function isTimeOf(now: number, value: unknown): boolean {
   if (typeof value !== 'number' && typeof value !== 'string') return false
   const times = [Number(value), Number(value) * SECOND_MS, Date.parse(`${value}`), Date.parse(`${value}Z`)]
   const localNow = now - new Date(now).getTimezoneOffset() * MINUTE_MS

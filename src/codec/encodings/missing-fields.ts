@@ -2,9 +2,7 @@
 
 import type { EntryMetadata, StandardSchema } from '../../common/types/entries.js'
 import { isObject } from '../../util/plain-object.js'
-import { waitForClock } from './conversion.js'
-import { onEarlierDay } from './earlier-day.js'
-import { hasCurrentTime } from './generated.js'
+import { mayBeFromClock, waitForClockOf } from './generated.js'
 import { createWalk, isLeaf, type OnField, type SchemaNode, type Walk } from './json-schema.js'
 import { asJson, attempt, copyOf, differences, isContainer, isSame, valueAt } from './json-tree.js'
 
@@ -73,21 +71,21 @@ export function defaultsOf(schema: StandardSchema<unknown>): Defaults {
   const root = outputWithDefaults(schema)
   // In an optional field, a default can be a mere annotation. But these list every field with a default as optional.
   const mayBeOptional = ['valibot', 'arktype'].includes(schema['~standard'].vendor)
-  let nextId = 0
+  const values: unknown[] = []
   let unsteady: Set<unknown> | undefined
   return createWalk(root, (key, forms, { required }) => {
     const node = forms.find(form => form.default !== undefined)
     if (node === undefined || !(mayBeOptional || required?.includes(key))) return undefined
     const value = node.default
-    if (hasCurrentTime(value) || !isAsRead(node) || forms.some(form => form.isTransform)) return undefined
+    if (mayBeFromClock(value) || !isAsRead(node) || forms.some(form => form.isTransform)) return undefined
 
     let answer: boolean | undefined
     const isConstant = () => {
-      unsteady ??= nodesThatChange(root, schema)
+      unsteady ??= nodesThatChange(root, schema, values)
       answer ??= !unsteady.has(node)
       return answer
     }
-    return { id: nextId++, key, value, isConstant }
+    return { id: values.push(value) - 1, key, value, isConstant }
   })
 }
 
@@ -101,10 +99,9 @@ function isAsRead({ default: value, type }: SchemaNode): boolean {
 const CONVERSIONS = 20
 
 /** Each conversion runs the functions that generate defaults. */
-function nodesThatChange(root: SchemaNode, schema: StandardSchema<unknown>): Set<unknown> {
-  const changes = () => differences(root, outputWithDefaults(schema))
-  waitForClock()
-  const paths = [onEarlierDay(changes), ...Array.from({ length: CONVERSIONS }, changes)].flat()
+function nodesThatChange(root: SchemaNode, schema: StandardSchema<unknown>, values: unknown[]): Set<unknown> {
+  waitForClockOf(values)
+  const paths = Array.from({ length: CONVERSIONS }, () => differences(root, outputWithDefaults(schema))).flat()
   return new Set(paths.flatMap(path => path.map((key, i) => key === 'default' && valueAt(root, path.slice(0, i)))))
 }
 

@@ -1,7 +1,6 @@
 import { waitForClock } from '../../codec/encodings/conversion.js'
-import { onEarlierDay } from '../../codec/encodings/earlier-day.js'
 import { decodeData, encodeOwned, jsonOutputOf } from '../../codec/encodings/encoding.js'
-import { isTimeOf } from '../../codec/encodings/generated.js'
+import { mayBeFromClock } from '../../codec/encodings/generated.js'
 import { attempt, FAILED } from '../../codec/encodings/json-tree.js'
 import { expectedMetadata, trialOf } from '../../codec/encodings/upcast-trial.js'
 import type { RotationValue } from '../../common/backend/admission.js'
@@ -13,6 +12,7 @@ import type { Entry, EntryMetadata, EntryOptions } from '../../common/types/entr
 import { toEpochMs } from '../../common/validate.js'
 import { systemClock } from '../../util/clock.js'
 import { sourceValue } from '../producer/producer.js'
+import { onEarlierDay } from './earlier-day.js'
 import { parseTime } from './record-times.js'
 import { correctionTooLarge, generatedRevision, mixedRevisions, noRevision, noStoredRevision } from './unique-errors.js'
 
@@ -175,7 +175,7 @@ function isCurrentTime(revision: Revision): boolean {
   const value = Number(revision.value)
   // The schema reads the system's clock, even if the log has another one.
   const now = systemClock.now()
-  return (value <= now && value >= now - MAX_ENCODING_MS) || isTimeOf(now, value)
+  return (value <= now && value >= now - MAX_ENCODING_MS) || mayBeFromClock(value)
 }
 
 function toRevision(given: unknown): Revision | undefined {
