@@ -60,7 +60,7 @@ export interface VerifyOptions {
 /** Options for `compact()`. */
 export interface CompactOptions {
   /**
-   * Applies the deletions up to this index, even if a consumer or shipper still needs those entries.
+   * Applies the deletions up to this index, even if a consumer, a view or a shipper still needs those entries.
    *
    * **A `scanLog()` view that has not saved the erased entries loses them from its state.**
    * @defaultValue The last durable index that no consumer, view or shipper needs
