@@ -7,6 +7,7 @@ import type { Entry } from '../../src/common/types/entries.js'
 import { transform } from '../../src/streams/transform.js'
 import type { OpenLog } from '../helpers/controlled-log.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
+import { highWaterMarkSuite } from './high-water-mark-suite.js'
 
 export function transformSuite(openLog: OpenLog): void {
   const words = Array.from({ length: 1000 }, (_, i) => `word ${i}`)
@@ -22,6 +23,8 @@ export function transformSuite(openLog: OpenLog): void {
   }
 
   describe('transform', () => {
+    highWaterMarkSuite(openLog, (log, options) => transform(log, options).resume())
+
     test('appends its input and emits the committed entries in order', async () => {
       const { log, close } = await openLog({ encoding: bytes() })
       const out: Entry<Buffer>[] = []

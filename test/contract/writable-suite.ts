@@ -8,6 +8,7 @@ import type { Entry } from '../../src/common/types/entries.js'
 import { writable as localWritable } from '../../src/streams/writable.js'
 import type { OpenLog } from '../helpers/controlled-log.js'
 import { rejection, turns, until, walError } from '../helpers/waiting.js'
+import { highWaterMarkSuite } from './high-water-mark-suite.js'
 
 /** All committed entries of a log. */
 export async function entriesOf<T>(log: LogReader<T>): Promise<Entry<T>[]> {
@@ -28,6 +29,8 @@ export function writableSuite(openLog: OpenLog, writable = localWritable): void 
   const chunk = Buffer.alloc(3600, 'x')
 
   describe('writable', () => {
+    highWaterMarkSuite(openLog, writable)
+
     test('appends every chunk of a pipeline in order, durably', async () => {
       const { log, close } = await openLog({ encoding: text() })
       await pipeline(Readable.from(words), writable(log))
