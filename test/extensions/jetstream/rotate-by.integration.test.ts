@@ -1,6 +1,7 @@
 import { pipeline } from 'node:stream/promises'
 import { expect, it } from 'vitest'
 import type { Wal } from '../../../src/index.js'
+import { appendTo } from '../../../src/rxjs.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { openWriter, storedData, uniqueName } from '../../helpers/jetstream/logs.js'
 import { oneServer } from '../../helpers/jetstream/one-server.js'
@@ -29,6 +30,13 @@ it('fails a stream whose rotateBy is faulty, as a file log does', async () => {
   const sink = wal.writable({ rotateBy: () => Number.NaN })
   await expect(pipeline(['a'], sink)).rejects.toThrow('Record 1: rotateBy() must return')
   expect(wal.lastIndex).toBe(0)
+})
+
+it('refuses rotateAfter in every write stream', async () => {
+  const wal = await openWriter(nats.nc, uniqueName())
+  const options = { rotateAfter: () => true }
+  for (const create of [() => wal.writable(options), () => wal.transform(options), () => appendTo(wal, options)])
+    expect(create).toThrow("cannot use 'rotateAfter' on JetStream")
 })
 
 it('keeps the versions of a key if the logger appends the warning to the log', async () => {
