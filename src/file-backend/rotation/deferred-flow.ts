@@ -13,11 +13,11 @@ import { wrongType } from '../../common/validate.js'
 import { nextTurn } from '../../util/timers.js'
 
 const ALREADY_READ =
-  "The trigger of a log's rotation has already consumed data of this stream, because nothing else was reading it when the log committed. Call the stream's pause() before openWal(). If later readers do not need its earlier data, call its resume() there instead."
+  "The trigger of a log's rotation has already consumed data of this stream, because nothing else was reading it when the log committed or appendTo() was subscribed. Call the stream's pause() before openWal(). If later readers do not need its earlier data, call its resume() there instead."
 const ITERATED =
-  "The trigger of a log's rotation iterates over this stream, as from(stream) and for await do, so another reader would miss data. Build the trigger with fromEvent(stream, 'data'), or pass 'rotateBy' to the write stream."
+  "The trigger of a log's rotation iterates over this stream, as from(stream) and for await do, so another reader would miss data. To rotate at a record, pass 'rotateAfter' or 'rotateBy' to the write stream instead."
 
-type OnceCommitted = (listener: () => void) => () => void
+type OnceInUse = (listener: () => void) => () => void
 
 /** A trigger may join a stream late, because it stores none of the data. */
 let isTrigger = false
@@ -34,10 +34,7 @@ export function asTrigger<Result>(run: () => Result): Result {
 }
 
 /** Runs `subscribe`, and keeps it from taking data that a later reader needs. `stop` ends that protection. */
-export function deferFlowing<Result>(
-  subscribe: () => Result,
-  onceCommitted: OnceCommitted,
-): { result: Result; stop(): void } {
+export function deferFlowing<Result>(subscribe: () => Result, onceInUse: OnceInUse): { result: Result; stop(): void } {
   const { prototype } = EventEmitter
   const { on } = prototype
   const deferred = new Set<Readable>()
@@ -57,7 +54,7 @@ export function deferFlowing<Result>(
   Reflect.set(prototype, 'on', observedOn)
   try {
     const result = asTrigger(subscribe)
-    const stops = [...iterated.values(), ...[...deferred].map(stream => startIfUnread(stream, onceCommitted))]
+    const stops = [...iterated.values(), ...[...deferred].map(stream => startIfUnread(stream, onceInUse))]
     const stop = () => {
       for (const stopOne of stops) stopOne()
     }
@@ -89,9 +86,12 @@ function guardIterated(stream: Readable, on: EventEmitter['on']): () => void {
 
 /**
  * A stream that nobody reads although the log has new entries seems to serve only the trigger, and must flow for it to
- * fire. If a reader comes after all and has missed data, it is refused. Returns a function that cancels both.
+ * fire. After a subscription to appendTo(), it may be the source too: behind share(), a second subscriber adds no listener,
+ * so the first commit would wait for the stream, and the stream for that commit.
+ *
+ * If a reader comes after all and has missed data, it is refused. Returns a function that cancels the start and that check.
  */
-function startIfUnread(stream: Readable, onceCommitted: OnceCommitted): () => void {
+function startIfUnread(stream: Readable, onceInUse: OnceInUse): () => void {
   let isCancelled = false
   let hasLostData = false
 
@@ -110,7 +110,7 @@ function startIfUnread(stream: Readable, onceCommitted: OnceCommitted): () => vo
     stream.on('newListener', checkReader).resume()
   }
 
-  const stopWaiting = onceCommitted(() => void start())
+  const stopWaiting = onceInUse(() => void start())
   return () => {
     isCancelled = true
     stopWaiting()

@@ -1,11 +1,14 @@
 import { EventEmitter, once } from 'node:events'
-import { PassThrough, type Readable } from 'node:stream'
+import { PassThrough, Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
-import { filter, from, fromEvent } from 'rxjs'
+import { count, filter, from, fromEvent, lastValueFrom, NEVER, share, takeUntil } from 'rxjs'
 import { describe, expect, it } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { json, lines, openWal, type WalOptions } from '../../../src/index.js'
+import { appendTo } from '../../../src/rxjs.js'
 import { closeAfterEach } from '../../helpers/open-log.js'
+import { CAN_SHARE } from '../../helpers/platform.js'
+import { sharedFixture } from '../../helpers/shared/fixture.js'
 import { turns } from '../../helpers/waiting.js'
 
 type Trigger = NonNullable<NonNullable<WalOptions['rotation']>['trigger']>
@@ -52,8 +55,48 @@ describe.each(SOURCES)('a trigger that reads %s', (_, createSource) => {
     })
 
     it.each(ITERATING)('is refused if it is %s', async (_, createTrigger) => {
-      await expect(record(createTrigger)).rejects.toThrow("fromEvent(stream, 'data')")
+      await expect(record(createTrigger)).rejects.toThrow('iterates over this stream')
     })
+  })
+})
+
+describe('a subscription to appendTo()', () => {
+  function sharedRecords() {
+    const source = Readable.from([1, 2, 3, 4, 5])
+    const records = fromEvent(source, 'data').pipe(takeUntil(fromEvent(source, 'end')), share())
+    return { records, trigger: records.pipe(filter(record => record === 3)) }
+  }
+
+  it('starts a stream that it shares with the trigger', async () => {
+    const { records, trigger } = sharedRecords()
+    const wal = await open(trigger)
+    await turns()
+    expect(await lastValueFrom(records.pipe(appendTo(wal), count()))).toBe(5)
+    expect(wal.segments().map(({ lastIndex }) => lastIndex)).toEqual([2, 5])
+  })
+
+  it.runIf(CAN_SHARE)('starts that stream in the owner of a shared log', async () => {
+    const { records, trigger } = sharedRecords()
+    const wal = await sharedFixture().share({ rotation: { trigger } })
+    expect(await lastValueFrom(records.pipe(appendTo(wal), count()))).toBe(5)
+  })
+
+  it('leaves the stream to a pipeline that follows in the same turn', async () => {
+    const source = Readable.from([1, 2, 3])
+    const wal = await open(fromEvent(source, 'data'))
+    const subscription = NEVER.pipe(appendTo(wal)).subscribe()
+    await pipeline(source.map(String), wal.writable())
+    subscription.unsubscribe()
+    expect(wal.lastIndex).toBe(3)
+  })
+
+  it('makes the log refuse a later reader that has missed data', async () => {
+    const source = Readable.from([1, 2, 3])
+    const wal = await open(fromEvent(source, 'data'))
+    const subscription = NEVER.pipe(appendTo(wal)).subscribe()
+    await once(source, 'end')
+    subscription.unsubscribe()
+    expect(() => source.on('data', expect.unreachable)).toThrow('already consumed data')
   })
 })
 
