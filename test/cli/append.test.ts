@@ -42,6 +42,22 @@ it.each([
   expect(outcome).toMatchObject({ status: 1, err: expect.stringMatching(message) })
 })
 
+describe('JSON lines that begin with a list', () => {
+  const file = '[{"n":1},{"n":2}]\n[]\n'
+
+  it('are stored with the flag that their refusal names', async () => {
+    const { status, err } = await walrus('append log --encoding json', file)
+    expect([status, await stored('log', 'json')]).toEqual([1, []])
+    await walrus(`append log ${/--lists \w+/.exec(err)![0]}`, file)
+    expect(await stored('log', 'json')).toEqual([[{ n: 1 }, { n: 2 }], []])
+  })
+
+  it.each(['keep --encoding text', 'keep --length-prefixed', 'all'])('refuse --lists %s', async flags => {
+    const outcome = await walrus(`append log --lists ${flags}`, file)
+    expect(outcome).toMatchObject({ status: 1, err: expect.stringContaining('--lists') })
+  })
+})
+
 describe('an import that stops after it has stored lines', () => {
   const lines = ['city\n', 'Köln\n', 'Bonn\n']
   const file = Buffer.from(lines.join(''), 'latin1')

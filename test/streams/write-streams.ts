@@ -9,7 +9,7 @@ import { sharedFixture } from '../helpers/shared/fixture.js'
 export interface StreamFixture {
   /** The json() log that the streams write to. For a shared log, this is the owner's. */
   wal: Wal<unknown>
-  create(input?: 'data' | 'lines', signal?: AbortSignal): Writable
+  create(input?: 'data' | 'lines', signal?: AbortSignal, options?: object): Writable
 }
 
 type Role = 'a log' | 'the owner of a shared log' | 'a client of a shared log'
@@ -33,10 +33,11 @@ function writeStream(role: Role, method: Method) {
   async function open(): Promise<StreamFixture> {
     const { wal, handle } = await openAs(role)
     let uploads = 0
-    function create(input: 'data' | 'lines' = 'data', signal?: AbortSignal): Writable {
+    function create(input: 'data' | 'lines' = 'data', signal?: AbortSignal, more?: object): Writable {
+      const options = { input, signal, ...more }
       if (method === 'atomicWritable')
-        return handle.atomicWritable({ input, signal, idempotencyKey: `upload-${++uploads}` })
-      return method === 'writable' ? handle.writable({ input, signal }) : wal.transform({ input, signal }).resume()
+        return handle.atomicWritable({ ...options, idempotencyKey: `upload-${++uploads}` })
+      return method === 'writable' ? handle.writable(options) : wal.transform(options).resume()
     }
     return { wal, create }
   }

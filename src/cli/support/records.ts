@@ -12,6 +12,7 @@ const MAX_RECORD_BYTES = 16 << 20
 export const COMMAND_REMEDIES: Remedies = {
   keepDigits: 'keep its digits with --lossy, although readers get the rounded number',
   raiseLineLimit: 'import it with a program that raises maxLineBytes',
+  keepLists: 'pass --lists keep',
   changedRecords:
     'If the records have changed, import JSON lines into a new log with --unique-by. If version 0.1.0 began this import, see the steps for 0.3.0 in walrus-wal/CHANGELOG.md.',
 }

@@ -26,6 +26,7 @@ const optionRules = {
   scope: keyRule,
   input: oneOf('data', 'lines'),
   as: lineRules().as,
+  lists: lineRules().lists,
   maxBytes: integerOf(1, MAX_INPUT_BYTES),
   signal: rules.signal,
 }
@@ -41,8 +42,9 @@ function checkAtomicOptions(options: AtomicWritableOptions): void {
 
   if (!Reflect.has(options ?? {}, 'idempotencyKey'))
     throw invalidOption("atomicWritable() requires the option 'idempotencyKey'. Pass the key that the sender chose.")
-  if (options.as !== undefined && options.input !== 'lines')
-    throw invalidOption("Option 'as' of atomicWritable() needs input: 'lines'.")
+  for (const name of ['as', 'lists'] as const)
+    if (options[name] !== undefined && options.input !== 'lines')
+      throw invalidOption(`Option '${name}' of atomicWritable() needs input: 'lines'.`)
   // A missing account id must not make senders share their keys.
   if ('scope' in options && options.scope === undefined)
     throw invalidOption("Option 'scope' of atomicWritable() is undefined. Pass the id of the sender.")
