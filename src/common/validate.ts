@@ -27,6 +27,7 @@ export type RulesFor<O> = OptionRules & Record<keyof NonNullable<O> & string, Op
 
 const isNumber = (value: unknown) => typeof value === 'number'
 const isInteger = (value: unknown) => Number.isSafeInteger(value)
+const isLocation = (value: unknown) => typeof value === 'string' || (value instanceof URL && value.protocol === 'file:')
 const hasMethods = (value: unknown, ...names: string[]) =>
   isObject(value) && names.every(name => typeof value[name] === 'function')
 
@@ -42,8 +43,11 @@ export const rules = {
     must: 'be an AbortSignal',
     isType: value => isObject(value) && typeof value.aborted === 'boolean',
   },
-  path: { must: 'be a path', isType: value => typeof value === 'string', isValid: value => value !== '' },
-  directory: { must: 'be the path of a directory', isType: value => typeof value === 'string' && value !== '' },
+  path: { must: 'be a path or a file: URL', isType: isLocation, isValid: value => value !== '' },
+  directory: {
+    must: 'be the path or the file: URL of a directory',
+    isType: value => isLocation(value) && value !== '',
+  },
   lock: {
     must: 'be an object with acquire() and an optional kind of 1 to 64 characters',
     isSecret: true,

@@ -1,6 +1,7 @@
 import { randomBytes } from 'node:crypto'
-import { dirname, resolve } from 'node:path'
+import { dirname } from 'node:path'
 import { checkArgument, rules } from '../../../common/validate.js'
+import { absolutePath } from '../../../file-system/absolute-path.js'
 import { ignoreExisting, ignoreMissing, isMissing, isNoSpace } from '../../../file-system/errno.js'
 import { nodeFileSystem as fs } from '../../../file-system/node.js'
 import { removeIfExists } from '../../../file-system/remove-file.js'
@@ -17,9 +18,9 @@ import { StoreError } from './store.js'
  * count as shipped. The directory must exist, so that an absent volume is not mistaken for a new archive. Use a
  * subdirectory of the volume, because its mount point always exists.
  */
-export function directoryStore(path: string): ArchiveStore {
+export function directoryStore(path: string | URL): ArchiveStore {
   checkArgument('directoryStore()', 'path', path, rules.directory)
-  return new DirectoryStore(resolve(path))
+  return new DirectoryStore(absolutePath(path))
 }
 
 const TEMPORARY = /\.tmp$/
