@@ -79,8 +79,11 @@ export class SharedTail<T> implements LogCursor<T> {
     this.#cursor.stopAt(lastIndex)
   }
 
-  /** After endAt(), reads the rest into memory. Waiting for the reader could deadlock, because it may be awaiting close(). */
-  async readAhead(name: string): Promise<void> {
+  /**
+   * After endAt(), reads the next chunks into memory, where the next owner cannot delete them. Waiting for the reader could
+   * deadlock, because it may be awaiting close(). If more are left, the cursor goes on as that of a closed writer does.
+   */
+  async readAhead(): Promise<void> {
     while (this.#ahead.length < MAX_CHUNKS_AHEAD) {
       const last = this.#lastRead
       if (last !== undefined && (await orUndefined(last)) === undefined) return
@@ -88,7 +91,6 @@ export class SharedTail<T> implements LogCursor<T> {
       this.#ahead.push({ nextIndex: this.#cursor.nextIndex, read: this.#read(true) })
     }
     await settled(this.#lastRead!)
-    this.#cursor.close(logClosed(name, 'The tail was too far behind to finish.'))
   }
 
   #read(isAhead: boolean): Read<T> {

@@ -2,6 +2,7 @@ import { entriesText, REPAIR_ADVICE } from '../../common/corruption.js'
 import { WalError } from '../../common/errors.js'
 import type { Segment } from '../../segments/model/segment.js'
 import type { ScanFailure } from '../../segments/reading/scan.js'
+import type { ClosedLog } from './closed-log.js'
 
 export function missingSegment(directory: string, index: number): WalError {
   const message = `Entry ${index} is within the range of the log in ${directory}, but no segment contains it. Run "walrus-wal verify" for details.`
@@ -40,4 +41,11 @@ export function corruptionAt(
   const message = `Corrupt segment ${path}: ${reason} at offset ${offset}. This may affect ${entriesText(index, lastIndex)}. ${REPAIR_ADVICE}`
   const where = { segment: path, offset, index, firstIndex: index, lastIndex }
   return new WalError('WAL_CORRUPT', message, { kind: 'corrupt', ...where })
+}
+
+/** A tail that went on after close() has found its entries changed, or could not read them because of `cause`. */
+export function tailCannotFinish({ directory, committedIndex }: ClosedLog, index: number, cause?: unknown): WalError {
+  const reason = cause === undefined ? 'another writer has deleted, truncated or erased entries' : 'a read has failed'
+  const message = `The log in ${directory} is closed. The tail cannot deliver entries ${index} to ${committedIndex}, because ${reason} since. Await the tail before you open the log again or remove it.`
+  return new WalError('WAL_CLOSED', message, cause === undefined ? { index } : { index, cause })
 }

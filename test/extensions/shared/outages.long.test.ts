@@ -235,11 +235,13 @@ describe.runIf(CAN_SHARE).each(ROLES.slice(1))('a tail in %s', role => {
     expect([seen, indexesOf(await unread.toArray())]).toEqual([numbers(20), numbers(20)])
   })
 
-  it('fails after close() if it is too far behind, instead of ending early', async () => {
-    const { wal } = await openInRole(role, { encoding: json() })
-    const tail = wal.tail({ chunkMaxEntries: 1 })
-    await Promise.all(numbers(300).map(n => wal.append(n)))
+  it('finishes after close() if it is far behind, and with a key fails instead of ending early', async () => {
+    const { wal, owned } = await openInRole(role, { encoding: json() })
+    await Promise.all(numbers(600).map(n => wal.append(n, { key: 'k' })))
+    await owned.rotate()
+    const [tail, keyed] = [wal.tail({ chunkMaxEntries: 1 }), wal.tail({ chunkMaxEntries: 1, key: 'k' })]
     await wal.close()
-    await walError(tail.toArray(), 'WAL_CLOSED')
+    expect(indexesOf(await tail.toArray())).toEqual(numbers(600))
+    await walError(keyed.toArray(), 'WAL_CLOSED')
   })
 })
