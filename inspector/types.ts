@@ -1,16 +1,16 @@
 import type { RecoveryReport, WalStats, WriterInfo } from '../src/common/types/reports.js'
 import type { consumerReport } from '../src/extensions/admin/consumer-report.js'
+import type { EntryQuery } from '../src/extensions/inspector/entries.js'
 import type { Forecast } from '../src/extensions/inspector/forecast.js'
 import type { FullLog } from '../src/extensions/inspector/fullness.js'
 import type { Sample } from '../src/extensions/inspector/sampler.js'
 import type { SegmentReport } from '../src/extensions/inspector/state.js'
 import type { VerificationState } from '../src/extensions/inspector/verification.js'
-import type { Exporter } from './use-export.js'
 
-export type { EntryPage, EntryQuery, EntryReport, EntryRow } from '../src/extensions/inspector/entries.js'
+export type { EntryPage, EntryReport, EntryRow } from '../src/extensions/inspector/entries.js'
 export type { KeyPage } from '../src/extensions/inspector/keys.js'
 export type { Standing } from '../src/extensions/inspector/versions.js'
-export type { Sample, SegmentReport, VerificationState }
+export type { EntryQuery, Sample, SegmentReport, VerificationState }
 /** `view` is the name of a view of scanLog(), whose checkpoint has a prefix. */
 export type Consumer = ReturnType<typeof consumerReport> & { isView?: true; view?: string; isConcurrent?: true }
 
@@ -49,6 +49,30 @@ export interface State {
   forecast?: Forecast
   consumers?: Consumer[]
   segments?: SegmentReport[]
+}
+
+export interface ExportRequest {
+  query: EntryQuery
+  firstIndex: number
+  lastIndex: number
+  /** How many matches the list has, if it does not cover the whole log. */
+  listed: number | undefined
+}
+
+export interface ExportOutcome {
+  text: string
+  isComplete: boolean
+}
+
+export interface Exporter {
+  /** Undefined unless an export is running. */
+  percent: number | undefined
+  outcome: ExportOutcome | undefined
+  start(request: ExportRequest): void
+  cancel(): void
+  dismiss(): void
+  /** Dismisses the outcome if the user has gone on to another search. */
+  showQuery(query: EntryQuery): void
 }
 
 export interface ViewProps {

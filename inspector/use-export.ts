@@ -1,36 +1,12 @@
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { errorMessage, get } from './api.js'
 import { formatCount, plural } from './format.js'
-import type { EntryPage, EntryQuery } from './types.js'
-
-interface ExportRequest {
-  query: EntryQuery
-  firstIndex: number
-  lastIndex: number
-  /** How many matches the list has, if it does not cover the whole log. */
-  listed: number | undefined
-}
-
-interface Outcome {
-  text: string
-  isComplete: boolean
-}
-
-export interface Exporter {
-  /** Undefined unless an export is running. */
-  percent: number | undefined
-  outcome: Outcome | undefined
-  start(request: ExportRequest): void
-  cancel(): void
-  dismiss(): void
-  /** Dismisses the outcome if the user has gone on to another search. */
-  showQuery(query: EntryQuery): void
-}
+import type { EntryPage, EntryQuery, Exporter, ExportOutcome, ExportRequest } from './types.js'
 
 /** Downloads all matches. It belongs to the app, so that an export continues when the user opens another view. */
 export function useExport(generation: string | undefined): Exporter {
   const [percent, setPercent] = useState<number>()
-  const [outcome, setOutcome] = useState<Outcome>()
+  const [outcome, setOutcome] = useState<ExportOutcome>()
   const exported = useRef<EntryQuery>(undefined)
   const controller = useRef<AbortController>(undefined)
   useEffect(
@@ -67,7 +43,7 @@ async function exportMatches(
   { query, firstIndex, lastIndex, listed }: ExportRequest,
   onProgress: (percent: number) => void,
   signal: AbortSignal,
-): Promise<Outcome> {
+): Promise<ExportOutcome> {
   const parts: Blob[] = []
   let count = 0
   let skipped: string | undefined
