@@ -8,6 +8,8 @@ import { firstStored } from '../admin/stored-entries.js'
 /** What the later entries of its key have done to an entry. */
 export interface Standing {
   index: number
+  /** Set if no later entry has its key. */
+  isLatest?: true
   replacedBy?: number | undefined
   isDeleted?: boolean
   /** Why that is unknown. */
@@ -30,7 +32,7 @@ async function standingOf(reader: WalBase<unknown>, index: number): Promise<Stan
   const { keyIndex, committedIndex: lastIndex } = log
   const later = { firstIndex: index + 1, lastIndex }
   const next = await keyIndex.query(() => findVersion(keyIndex, entry.key!, later, 0))
-  if (next === undefined) return { index }
+  if (next === undefined) return { index, isLatest: true }
   const deletion = await keyIndex.query(() => findDeletion(keyIndex, entry.key!, later))
   const successor = await firstStored(log, { from: next, to: next })
   const isDeleted = !isDeletion(entry) && hides(deletion, index, entry.version!)

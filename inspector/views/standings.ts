@@ -1,8 +1,6 @@
 import { useMemo, useRef, useState } from 'preact/hooks'
 import { errorMessage, get } from '../api.js'
-import { formatCount } from '../format.js'
-import { entriesUrl } from '../route.js'
-import type { EntryReport, Standing } from '../types.js'
+import type { Standing } from '../types.js'
 
 const CACHED_STANDINGS = 500
 const RETRY_MS = 1000
@@ -39,23 +37,4 @@ export function useStandings(generation: string, lastIndex: number) {
 
 export function isObsolete(standing: Standing | undefined): boolean {
   return standing?.replacedBy !== undefined || standing?.isDeleted === true
-}
-
-/** Says whether a version counts. An entry that no correction or deletion concerns needs no badge. */
-export function StandingBadge({ entry, standing }: { entry: EntryReport; standing: Standing | undefined }) {
-  if (standing === undefined) return null
-  if (standing.error !== undefined)
-    return (
-      <span class="badge bad" title={standing.error}>
-        may be replaced
-      </span>
-    )
-  if (standing.replacedBy !== undefined)
-    return (
-      <a class="badge warn" href={entriesUrl({ index: standing.replacedBy })}>
-        replaced by {formatCount(standing.replacedBy)}
-      </a>
-    )
-  if (standing.isDeleted) return <span class="badge warn">deleted</span>
-  return entry.replacesIndex === undefined ? null : <span class="badge good">current version</span>
 }
