@@ -13,7 +13,7 @@ import { printable } from '../util/printable.js'
 
 const MESSAGE_MAX_LENGTH = 700
 
-/** Returns the function that gives a `HealthWriter` its reports. */
+/** Gives a `HealthWriter` its reports. */
 export function describeHealth(wal: WalBase<unknown>): DescribeHealth {
   let sinceByProblem = new Map<string, number | undefined>()
   let awaitedIndex: number | undefined
@@ -31,7 +31,7 @@ export function describeHealth(wal: WalBase<unknown>): DescribeHealth {
     return { ...problem, since, message: shortMessage(problem) }
   }
 
-  return () => {
+  function current(): ReturnType<DescribeHealth['current']> {
     if (isClosing(wal) || isWriteStuck()) return undefined
     const infos = checkedConsumers(wal)
     const problems = logProblems(wal, infos).map(withSince)
@@ -45,6 +45,8 @@ export function describeHealth(wal: WalBase<unknown>): DescribeHealth {
     const fullFrom = isAtLimit ? wal.firstIndex : undefined
     return { health: { status: wal.status, fullFrom, problems, consumers }, isIdle }
   }
+
+  return { current, stalledHolds: () => internalsOf(wal)?.log.retention?.problems().map(withSince) ?? [] }
 }
 
 /** The advice for a full log loses only whole sentences, so that no step is left without its condition. */

@@ -1,10 +1,10 @@
 // What `info` says once the service has ended, and after each change that an operator makes then.
-import { cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { openWriter } from '../../src/cli/support/open.js'
 import { inspectorFor } from '../../src/extensions/inspector/index.js'
 import { nodeFileSystem } from '../../src/file-system/node.js'
-import { followWal } from '../../src/index.js'
+import { followWal, health, snapshotStore } from '../../src/index.js'
 import { readWriterReport } from '../../src/segments/follower/writer-info.js'
 import { useWorkingDirectory, walrus } from '../helpers/cli/in-process.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
@@ -59,6 +59,34 @@ it('calls a log full after a compaction that has freed nothing, but not after on
   await change('compact log')
   expect(await problems('log')).toMatchObject([{ kind: 'max-bytes' }])
   await change('compact log --compress')
+  expect(await problems('log')).toEqual([])
+})
+
+it('calls a log full whose holds cannot be read', async () => {
+  await (await fullLog()).close()
+  for (const name of ['a', 'b']) await change(`consumers seek log ${name} end`)
+  mkdirSync('log/snapshots')
+  symlinkSync('gone', 'log/snapshots/engine')
+  expect(await problems('log')).toMatchObject([{ kind: 'max-bytes', message: expect.stringContaining('engine') }])
+  rmSync('log/snapshots/engine')
+  expect(await problems('log')).toEqual([])
+})
+
+it('reports a stale store after a close or a crash, until it saves', async () => {
+  const wal = await openLog('log', { logger, retention: { maxSegments: 2 } })
+  await snapshotStore('log/snapshots/engine').save(wal, await wal.append('saved'), {})
+  for (let n = 0; n < 4; n++) await wal.append('later').then(() => wal.rotate())
+  await expect.poll(() => health(wal).ok).toBe(false)
+  const stale = { kind: 'hold', name: 'snapshots/engine', index: 2 }
+  await expect.poll(() => problems('log')).toMatchObject([stale])
+  cpSync('log', 'crashed', { recursive: true })
+  await wal.close()
+  expect(await problems('crashed')).toMatchObject([{ kind: 'crashed' }, stale])
+  await change('compact log')
+  expect(await problems('log')).toMatchObject([stale])
+
+  await using follower = await followWal('log')
+  await snapshotStore('log/snapshots/engine').save(follower, 5, {})
   expect(await problems('log')).toEqual([])
 })
 

@@ -13,6 +13,7 @@ import { nodeFileSystem } from '../../file-system/node.js'
 import { examineLog } from '../../integrity/examine.js'
 import { isGone } from '../../segments/follower/writer-info.js'
 import { bytesText } from '../../util/byte-size.js'
+import { orUndefined } from '../../util/promises.js'
 import type { StoredLog } from './stored-log.js'
 import { plural } from './text.js'
 
@@ -33,7 +34,9 @@ export async function withDirectoryProblems(
   const needsHold = ({ kind }: Problem) =>
     kind === 'disk-full' || kind === 'paused' || (kind === 'max-bytes' && isGone(log.writer))
   const readers = knownConsumers(log, report).map(consumerReport)
-  const holds = problems.some(needsHold) ? (await stored.holds!()).map(hold => withReader(hold, readers)) : []
+  // Holds that cannot be read must not hide that the log is full.
+  const found = problems.some(needsHold) ? await orUndefined(stored.holds!()) : undefined
+  const holds = found?.map(hold => withReader(hold, readers)) ?? []
   return problems.map(problem => (needsHold(problem) ? withHold(problem, log, holds) : problem))
 }
 

@@ -285,7 +285,7 @@ export interface Problem {
     | 'other'
   /** The consumer or the archive. */
   name?: string | undefined
-  /** The entry that has failed, or the first of its chunk. */
+  /** The entry that has failed, or the first of its chunk. For a hold, the first entry that it keeps. */
   index?: number | undefined
   /** When it began, in milliseconds since the Unix epoch. */
   since?: number | undefined

@@ -54,7 +54,7 @@ function responseBytes({ info }: NatsConnection): number {
 
 function reportOf(wal: WalBase<unknown>): WriterReport | undefined {
   const at = systemClock.now()
-  const health = describeHealth(wal)()?.health
+  const health = describeHealth(wal).current()?.health
   if (health === undefined) return undefined
   // A problem that does not know when it began gets the time of its first report, which here is only that of the request.
   const problems = health.problems.map(({ since = at, ...problem }) => (since < at ? { ...problem, since } : problem))
