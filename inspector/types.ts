@@ -4,6 +4,7 @@ import type { EntryQuery } from '../src/extensions/inspector/entries.js'
 import type { Forecast } from '../src/extensions/inspector/forecast.js'
 import type { FullLog } from '../src/extensions/inspector/fullness.js'
 import type { Sample } from '../src/extensions/inspector/sampler.js'
+import type { SaveState } from '../src/extensions/inspector/saved-states.js'
 import type { SegmentReport } from '../src/extensions/inspector/state.js'
 import type { VerificationState } from '../src/extensions/inspector/verification.js'
 
@@ -12,7 +13,13 @@ export type { KeyPage } from '../src/extensions/inspector/keys.js'
 export type { Standing } from '../src/extensions/inspector/versions.js'
 export type { EntryQuery, Sample, SegmentReport, VerificationState }
 /** `view` is the name of a view of scanLog(), whose checkpoint has a prefix. */
-export type Consumer = ReturnType<typeof consumerReport> & { isView?: true; view?: string; isConcurrent?: true }
+export type Consumer = ReturnType<typeof consumerReport> & {
+  isView?: true
+  view?: string
+  isShipper?: true
+  isConcurrent?: true
+  saveState?: SaveState
+}
 
 /** The response of `api/state`. Unknown facts are omitted. */
 export interface State {

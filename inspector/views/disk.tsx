@@ -1,12 +1,15 @@
+import type { HoldReport } from '../../src/engine/hold-advice.js'
 import { formatDuration } from '../../src/util/duration.js'
 import { Facts } from '../components.jsx'
 import { formatBytes, formatCount, formatTime } from '../format.js'
 import { Plot } from '../plot.jsx'
 import type { State, ViewProps } from '../types.js'
 import { Holds } from './holds.jsx'
+import { isBlocking, useHolds } from './use-holds.js'
 
 export function Disk({ state, samples }: ViewProps) {
   const { forecast, full, segments = [] } = state
+  const held = useHolds(state)
   const rate = (value: number | undefined) =>
     value === undefined ? 'unknown' : `${formatBytes(value * 86_400)} per day`
   const oldest = segments.find(({ firstTimestamp }) => firstTimestamp !== undefined)?.firstTimestamp
@@ -28,9 +31,9 @@ export function Disk({ state, samples }: ViewProps) {
         class={`notice ${full || (!state.deletesConsumed && isSoon(forecast?.fullInSeconds)) ? 'bad' : ''}`}
         data-testid="forecast"
       >
-        {describeForecast(state)}
+        {full ? describeFull(state, held.holds) : describeForecast(state)}
       </p>
-      <Holds state={state} />
+      <Holds state={state} held={held} />
       <div class="grid">
         <section class="card">
           <h2>Disk usage</h2>
@@ -64,9 +67,15 @@ function isStopped({ writer }: State): boolean {
   return writer?.state === 'closed' || writer?.state === 'crashed'
 }
 
+/** The table lacks what is no reader, such as a backup, and all holds of a log in JetStream. */
+function describeFull(state: State, holds: readonly HoldReport[] = []): string {
+  const { message, advice } = state.full!
+  const isInTable = holds.some(hold => isBlocking(hold, state))
+  return isInTable ? `${message} The table below says who keeps it full, and what to do.` : message + advice
+}
+
 function describeForecast(state: State): string {
-  const { forecast, freeBytes, full, retention } = state
-  if (full !== undefined) return full.message
+  const { forecast, freeBytes, retention } = state
   if (isStopped(state)) return 'No service is writing, so there is no forecast.'
   if (freeBytes === undefined) return 'Free disk space is unknown.'
   if (retention === undefined) return "There is no forecast, because only the service knows the log's retention."

@@ -21,7 +21,7 @@ export function Overview({ state, samples }: ViewProps) {
   ] as const
   const contents = [
     [state.mayHaveErased ? 'Entries, including erased' : 'Entries', formatCount(entries)],
-    ['Consumers', formatCount(state.consumers?.filter(({ isView }) => !isView).length)],
+    ['Consumers', formatCount(state.consumers?.filter(({ isView, isShipper }) => !isView && !isShipper).length)],
     [
       'Views',
       state.consumers?.filter(({ isView, holdKind }) => isView && holdKind !== 'snapshot-store').length || undefined,

@@ -42,8 +42,10 @@ export function isBlocking(hold: HoldReport, { full, segments }: State): boolean
 
 /** Nobody knows whether the program of a saved state runs, so it needs no help until the log is full or reports it. */
 function withRoutineStep(hold: HoldReport, state: State): HoldReport {
-  const isSavedState = hold.kind === 'follower-view' || hold.kind === 'snapshot-store'
-  if (!isSavedState || isBlocking(hold, state) || state.reasons.some(reason => reason.includes(hold.label))) return hold
+  const reader = state.consumers?.find(({ name }) => name === hold.name)
+  const isRoutine =
+    reader?.holdKind !== undefined && reader.state !== 'stopped' && reader.saveState !== 'no usable snapshot'
+  if (!isRoutine || isBlocking(hold, state) || state.reasons.some(reason => reason.includes(hold.label))) return hold
   return { ...hold, step: 'It releases entries each time it saves.' }
 }
 

@@ -5,6 +5,7 @@ import { HOLD_RULES, type HoldKind, stops, viewHoldName, viewOfHold, viewsOfHold
 import { retiringAdvice } from '../common/view-advice.js'
 
 const FULL_LOG_RUNBOOK = 'walrus-wal/docs/operations/runbook.md#the-log-has-reached-maxbytes'
+const HELD_BY = ' The oldest entries are held by '
 
 type NamedHold = Pick<Hold, 'name' | 'kind' | 'lacksCheckpoint' | 'isRunning'>
 
@@ -42,10 +43,19 @@ function withViewNames<H extends NamedHold>(holds: readonly H[]): H[] {
   return holds.map(hold => (hold.lacksCheckpoint && views.has(hold.name) ? asView(hold) : hold))
 }
 
-function obstacleOf({ name, kind, lacksCheckpoint, isRunning }: NamedHold): Obstacle {
+function obstacleOf(hold: NamedHold): Obstacle {
+  const { name, kind, isRunning } = hold
   const { label, step } = HOLD_RULES[kind]
-  const unstarted = `'${name}' has no checkpoint. If it is a view of scanLog(), call subscribe() on it. Remove a retired reader from retention.holdForConsumers. `
-  return { label: label(name), step: (lacksCheckpoint && !isRunning ? unstarted : '') + step(name, isRunning) }
+  return { label: label(name), step: isOnlyListed(hold) ? listedStep(name) : step(name, isRunning) }
+}
+
+/** Nothing tells whether the name is that of a consumer, a view or a snapshot store, or whether its reader still exists. */
+function isOnlyListed({ lacksCheckpoint, isRunning }: NamedHold): boolean {
+  return lacksCheckpoint === true && !isRunning
+}
+
+function listedStep(name: string): string {
+  return `Remove '${name}' from retention.holdForConsumers, and restart, if its reader is retired. Otherwise, start that reader, because '${name}' has no checkpoint. If it is a view of scanLog(), call subscribe() on it.`
 }
 
 /** Each label and each step appears once. */
@@ -58,11 +68,14 @@ function summarize(holds: readonly NamedHold[], others: readonly Obstacle[] = []
 /** One report for each reader that needs an entry. The lowest hold comes first. */
 export function reportHolds(holds: readonly Hold[]): HoldReport[] {
   const needing = withViewNames(holds).filter(hold => hold.neededFrom < Infinity)
+  const readers = new Set(needing.filter(hold => !isOnlyListed(hold)).map(({ name }) => name))
   const byLabel = new Map<string, HoldReport>()
   for (const hold of needing.sort((a, b) => a.neededFrom - b.neededFrom)) {
     const { name, kind, neededFrom: from } = hold
-    const report = { name, kind, from, pausesLog: stops(kind, 'limit'), ...obstacleOf(hold) }
-    if (!byLabel.has(report.label)) byLabel.set(report.label, report)
+    const { label, step } = obstacleOf(hold)
+    const report = { name, kind, from, pausesLog: stops(kind, 'limit'), step }
+    if (!byLabel.has(label))
+      byLabel.set(label, { ...report, label: readers.has(name) ? label : `listed name '${name}'` })
   }
   return [...byLabel.values()]
 }
@@ -75,7 +88,13 @@ export function delayAdvice(hold: Hold): string {
 export function describeHolds(holds: readonly NamedHold[], others: readonly Obstacle[] = []): BlockingHolds {
   const { heldBy, names, steps } = summarize(holds, others)
   if (heldBy.length === 0) return { heldBy, advice: '' }
-  return { heldBy, advice: ` The oldest entries are held by ${names}. ${steps} See ${FULL_LOG_RUNBOOK}` }
+  return { heldBy, advice: `${HELD_BY}${names}. ${steps} See ${FULL_LOG_RUNBOOK}` }
+}
+
+/** Separates the advice of describeHolds() from the message that it ends, which can come from another process. */
+export function splitAdvice(text: string): { message: string; advice: string } {
+  const [message = ''] = text.split(HELD_BY)
+  return { message, advice: text.slice(message.length) }
 }
 
 /** The refusal of a truncateBefore() that would pass the holds of these views. */

@@ -24,7 +24,10 @@ type Reader = Pick<InspectedConsumer, 'name' | 'isProjection' | 'holdKind' | 'st
 /** A hold knows only its kind. The reader's report tells whether it is a view, and whether it needs help. */
 export function withReader(hold: HoldReport, readers: readonly Reader[]): HoldReport {
   const reader = readers.find(({ name }) => name === hold.name)
-  if (reader === undefined || reader.holdKind !== undefined) return hold
+  if (reader === undefined || (reader.holdKind !== undefined && reader.state !== 'stopped')) return hold
+  // The files cannot tell the checkpoint of a running shipper from one that was left behind.
+  if (hold.kind === 'shipper' && reader.state !== 'idle' && reader.state !== 'stopped')
+    return { ...hold, label: `shipper '${hold.name}'`, step: 'It releases entries when it has uploaded them.' }
   return { ...hold, label: reader.isProjection ? `view '${hold.name}'` : hold.label, step: stepOf(reader, hold) }
 }
 

@@ -1,6 +1,7 @@
 import { CompressedSizes } from './compressed-sizes.js'
 import type { InspectorOptions } from './options.js'
 import { Sampler } from './sampler.js'
+import { SavedStates } from './saved-states.js'
 import type { InspectedLog } from './source.js'
 import type { StateConfig } from './state.js'
 import type { UnreadableConfig, UnreadableLog } from './unreadable.js'
@@ -30,6 +31,7 @@ export function startSession(log: InspectedLog | UnreadableLog, options: Inspect
       () => reader.committedIndex,
     ),
     compressedSizes: new CompressedSizes(),
+    savedStates: new SavedStates(log),
   }
 }
 

@@ -2,8 +2,21 @@ import { cpSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs
 import { expect, it, onTestFinished } from 'vitest'
 import { repairWal } from '../../../src/extensions/admin/index.js'
 import { followWal, openWal, text } from '../../../src/index.js'
-import { scratch } from '../../helpers/inspector.js'
-import { click, closedLog, createLog, expectText, inspect, inspectFromOutside, openView, page, row } from './browser.js'
+import { walrus } from '../../helpers/cli/in-process.js'
+import {
+  click,
+  closedLog,
+  createLog,
+  expectText,
+  HOSTS,
+  inspect,
+  inspectFromOutside,
+  inspectIn,
+  openView,
+  page,
+  row,
+  spareDirectory,
+} from './browser.js'
 
 const encoding = { ...text(), name: 'json' }
 
@@ -17,12 +30,6 @@ async function damagedLog(offsetIn: (bytes: Buffer) => number) {
   bytes[offsetIn(bytes)]! ^= 1
   writeFileSync(path, bytes)
   return { directory: wal.directory, path, intact }
-}
-
-function spareDirectory(): string {
-  const { directory, remove } = scratch()
-  onTestFinished(remove)
-  return directory
 }
 
 async function replaceWithAnotherLog(directory: string): Promise<void> {
@@ -74,6 +81,30 @@ it('opens Segments on the damaged one, and verifies the repaired log after the s
   await click('Verify')
   await expectText('verification').toContain('No corruption found: 149 intact entries')
   await expectText('health').toBe('No problem recorded')
+})
+
+it.each(HOSTS)('advises a restore from the archive in the %s, which loses nothing', async host => {
+  const { directory, path, intact } = await damagedLog(bytes => bytes.indexOf('"order":150'))
+  const damaged = readFileSync(path)
+  const spare = spareDirectory()
+  writeFileSync(path, intact)
+  expect(await walrus(`ship ${directory} ${spare}/archive --once`)).toMatchObject({ status: 0 })
+  const wal = await openWal(directory, { encoding })
+  onTestFinished(() => wal.close())
+  await wal.append('"not yet shipped"')
+  writeFileSync(path, damaged)
+  await inspectIn(host, wal, 'verify')
+  await click('Verify')
+  await expectText('verdict').toMatch(/"walrus-wal ship --once".*"walrus-wal restore --promote".*"walrus-wal repair/)
+
+  await wal.close()
+  expect(await walrus(`ship ${directory} ${spare}/archive --once`)).toMatchObject({ status: 0 })
+  expect(await walrus(`restore ${spare}/archive ${spare}/restored --promote`)).toMatchObject({ status: 0 })
+  const restored = await openWal(`${spare}/restored`, { encoding })
+  onTestFinished(() => restored.close())
+  await inspectIn(host, restored, 'verify')
+  await click('Verify')
+  await expectText('verification').toContain('No corruption found: 301 intact entries')
 })
 
 it('shows the log that has replaced the directory, also an older copy of the same one', async () => {

@@ -61,7 +61,7 @@ it('frees a capped log whose service has closed it, one hold after the other', a
   await wal.close()
   await expectText('forecast').toContain('was at retention.maxBytes when its service stopped')
   await expectText('health').toBe('Unhealthy')
-  await expectText('next-step').toContain("held by consumer 'audit' and consumer 'mailer'")
+  await expectText('next-step').toContain("held by listed name 'audit' and consumer 'mailer'")
   await openView('consumers')
   await expectText('state-audit').toBe('no checkpoint')
 
