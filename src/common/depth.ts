@@ -2,6 +2,7 @@
 
 import { types } from '../util/builtins.js'
 import { isObject, isPlainObject } from '../util/plain-object.js'
+import { context } from './encoding-context.js'
 import { WalError } from './errors.js'
 
 /**
@@ -18,51 +19,12 @@ export const TOO_DEEP = `is nested more than ${MAX_DEPTH} levels deep. Flatten i
 
 const STATE_TOO_DEEP = `is nested more than ${MAX_STATE_DEPTH} levels deep. Keep the objects of a tree or a chain in one Map, and let them refer to each other by id`
 
-const IS_LIFTED: unique symbol = Symbol.for('walrus-wal.depthLimitIsLifted')
-const LIMIT: unique symbol = Symbol.for('walrus-wal.depthLimit')
-/** Global, because the encoding and the log may come from different copies of the package. */
-const scope = globalThis as { [IS_LIFTED]?: boolean; [LIMIT]?: number }
-
-const depthLimit = () => scope[LIMIT] ?? MAX_DEPTH
-
-/** Whether the caller runs within withStateDepth(). */
-export function isEncodingState(): boolean {
-  return depthLimit() === MAX_STATE_DEPTH
-}
-
-/** Applies the limit of a state while `encode` runs. */
-export function withStateDepth<Result>(encode: () => Result): Result {
-  const limit = depthLimit()
-  scope[LIMIT] = MAX_STATE_DEPTH
-  try {
-    return encode()
-  } finally {
-    scope[LIMIT] = limit
-  }
-}
-
-/** False for a copy and for a state, which a schema only validates. A converted state would change at a restart. */
-export const isNewRecord = (): boolean => !scope[IS_LIFTED] && !isEncodingState()
-
-/**
- * Runs `encode` for a value that is not new, such as one that was read from a log. It has no limit of depth, and a schema
- * only validates it, so the payload is the schema's input.
- * This is not an argument of the encoder, because a custom encoding may wrap a built-in one.
- */
-export function asCopy<Result>(encode: () => Result): Result {
-  const wasLifted = scope[IS_LIFTED] ?? false
-  scope[IS_LIFTED] = true
-  try {
-    return encode()
-  } finally {
-    scope[IS_LIFTED] = wasLifted
-  }
-}
+const depthLimit = () => (context.isState ? MAX_STATE_DEPTH : MAX_DEPTH)
 
 /** Call this for a value that is too deep. Throws WAL_INVALID_ENTRY, except within asCopy(). */
 export function refuseIfNew(): void {
-  if (scope[IS_LIFTED]) return
-  throw new WalError('WAL_INVALID_ENTRY', `The value ${isEncodingState() ? STATE_TOO_DEEP : TOO_DEEP}`)
+  if (context.isCopy) return
+  throw new WalError('WAL_INVALID_ENTRY', `The value ${context.isState ? STATE_TOO_DEEP : TOO_DEEP}`)
 }
 
 /** `json` may be invalid, so that a caller can ask before it parses. */
@@ -179,7 +141,7 @@ function walk(data: object, membersOf: MembersOf, fieldsOf: MembersOf): boolean 
   }
 
   // A new value is refused at the first level too many. Going on would take several times the memory of the value.
-  while (levels.length > 0 && (!isTooDeep || scope[IS_LIFTED])) {
+  while (levels.length > 0 && (!isTooDeep || context.isCopy)) {
     const value = levels.at(-1)!.pop()
     if (value === undefined) levels.pop()
     else if (!visited.has(value)) enter(value)

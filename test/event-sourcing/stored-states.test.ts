@@ -2,7 +2,7 @@
 import v8 from 'node:v8'
 import { firstValueFrom } from 'rxjs'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { OWNS_OUTPUT } from '../../src/codec/encodings/encoding.js'
+import { withTraits } from '../../src/codec/encodings/traits.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import {
   aggregates,
@@ -270,7 +270,7 @@ test('a snapshot above 4 GB is refused with the limit and a remedy', async () =>
   const fileSystem = new SimulatedFileSystem()
   const wal = await open(fileSystem, json<string>())
   // Nothing touches this buffer, so it takes no memory.
-  const encode = Object.assign(() => Buffer.allocUnsafeSlow(4_000_000_001), { [OWNS_OUTPUT]: true })
+  const encode = withTraits(() => Buffer.allocUnsafeSlow(4_000_000_001), { ownsOutput: true })
   const store = snapshotStore('/large', { fileSystem, encoding: { name: 'large', encode, decode: () => 0 } })
   const { message } = await walError(store.save(wal, 1, 0), 'WAL_INVALID_ENTRY')
   expect(message).toMatch(/the limit is 4000000000\. Divide it/)

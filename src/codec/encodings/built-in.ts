@@ -1,9 +1,10 @@
 import { WalError } from '../../common/errors.js'
 import type { FollowEncoding } from '../../common/options.js'
 import type { Encoding } from '../../common/types/entries.js'
-import { BUILT_IN_ENCODER, bytes, json, lineInputOf, text } from './encoding.js'
+import { bytes, json, text } from './encoding.js'
 import { structured } from './structured.js'
 import { isStructured, runtimeAdvice } from './structured-names.js'
+import { encoderTraits } from './traits.js'
 
 const BUILT_IN = { text, json, bytes, structured } as unknown as Record<string, () => Encoding<unknown, unknown>>
 
@@ -28,6 +29,5 @@ export function encodingToFollow(log: string, stored: string, requested: FollowE
 
 /** The name is not enough, because `{ ...json(), encode, decode }` keeps it. */
 export function isBuiltIn(encoding: Encoding<never, unknown>): boolean {
-  if (builtIn(encoding.name) === undefined) return false
-  return BUILT_IN_ENCODER in encoding.encode || lineInputOf(encoding) !== undefined
+  return builtIn(encoding.name) !== undefined && encoderTraits(encoding).input !== undefined
 }

@@ -1,20 +1,13 @@
 /* Decides what copyWal() hands to the destination for each entry: the stored bytes, the stored value, or the value as read. */
 
-import {
-  decodeAsStored,
-  decodeData,
-  encodeOwned,
-  jsonOutputOf,
-  lineInputOf,
-  needsOwnBytes,
-  sharesSchema,
-} from '../../codec/encodings/encoding.js'
+import { decodeAsStored, decodeData, encodeOwned, needsOwnBytes, sharesSchema } from '../../codec/encodings/encoding.js'
 import { attempt, isSame } from '../../codec/encodings/json-tree.js'
 import { repeatsName } from '../../codec/encodings/repeated-name.js'
 import { findRoundedNumber, findUnreadableNumber } from '../../codec/encodings/rounded-number.js'
+import { decoderTraits, encoderTraits } from '../../codec/encodings/traits.js'
 import { VerbatimLine } from '../../codec/encodings/verbatim.js'
 import type { CursorOptions } from '../../common/backend/cursor.js'
-import { asCopy } from '../../common/depth.js'
+import { asCopy } from '../../common/encoding-context.js'
 import type { Encoding, EntryMetadata } from '../../common/types/entries.js'
 
 type AnyEncoding = Encoding<never, unknown>
@@ -31,7 +24,7 @@ export class Uncopyable {
 
 /** A custom encoding may wrap a `json()` that has an `upcast`. */
 function mayUpcast(encoding: AnyEncoding): boolean {
-  return jsonOutputOf(encoding)?.hasUpcast ?? needsOwnBytes(encoding)
+  return decoderTraits(encoding).hasUpcast ?? needsOwnBytes(encoding)
 }
 
 export function bothMayUpcast(from: AnyEncoding, to: AnyEncoding): boolean {
@@ -40,7 +33,7 @@ export function bothMayUpcast(from: AnyEncoding, to: AnyEncoding): boolean {
 
 export function decodingForCopy(from: AnyEncoding, to: AnyEncoding): Decoding {
   if (bothMayUpcast(from, to)) return { decode: (stored, _, entry) => upcastOnce(from, to, stored, entry) }
-  if (jsonOutputOf(from)?.hasUpcast !== false) return {}
+  if (decoderTraits(from).hasUpcast !== false) return {}
   return { decode: (stored, index, entry) => withDigits(from, to, stored, decodeData(from, stored, index, entry)) }
 }
 
@@ -62,7 +55,8 @@ function upcastOnce(from: AnyEncoding, to: AnyEncoding, stored: Buffer, entry: E
   const preservesValue = (form: () => unknown) => attempt(() => isSame(value, readBack(form()))) === true
   if (preservesValue(asRead)) return value
 
-  const unconverted = () => (jsonOutputOf(from) === undefined ? asStored() : withDigits(from, to, stored, asStored()))
+  const unconverted = () =>
+    decoderTraits(from).output !== 'json' ? asStored() : withDigits(from, to, stored, asStored())
   const form = unconverted()
   return preservesValue(form instanceof Uncopyable ? asStored : unconverted) ? form : value
 }
@@ -72,8 +66,8 @@ function upcastOnce(from: AnyEncoding, to: AnyEncoding, stored: Buffer, entry: E
  * gets only the decoded value, so it cannot take a number whose digits that value lacks.
  */
 function withDigits(from: AnyEncoding, to: AnyEncoding, stored: Buffer, value: unknown): unknown {
-  const input = lineInputOf(to)
-  if (input?.as !== 'json') {
+  const { input, validate } = encoderTraits(to)
+  if (input !== 'json') {
     const number = findRoundedNumber(stored.toString('latin1'))
     if (number === undefined) return value
     return new Uncopyable(
@@ -81,10 +75,10 @@ function withDigits(from: AnyEncoding, to: AnyEncoding, stored: Buffer, value: u
     )
   }
 
-  if (sharesSchema(from, to)) return new VerbatimLine(Buffer.from(stored), true, value).hasPassed(input.validate)
+  if (sharesSchema(from, to)) return new VerbatimLine(Buffer.from(stored), true, value).hasPassed(validate)
   // The destination's schema must see what is copied, which lacks the defaults of the source's.
-  if (input.validate !== undefined && lineInputOf(from)?.schema !== undefined) value = parseStored(stored)
-  if (input.validate !== undefined && repeatsName(stored.toString(), value)) {
+  if (validate !== undefined && encoderTraits(from).schema !== undefined) value = parseStored(stored)
+  if (validate !== undefined && repeatsName(stored.toString(), value)) {
     return new Uncopyable(
       "repeats a name within an object, and the destination's schema would see only its last value. To copy it as it is, open the destination without the schema.",
     )
@@ -99,7 +93,7 @@ function parseStored(stored: Buffer): unknown {
 
 /** Entries are compared as decoded where that is possible, because only one of the logs may have an upcast. */
 export function decodingForComparison(from: AnyEncoding, to: AnyEncoding): Decoding {
-  if (jsonOutputOf(from)?.hasUpcast !== false || lineInputOf(to)?.as !== 'json') return {}
+  if (decoderTraits(from).hasUpcast !== false || encoderTraits(to).input !== 'json') return {}
   return {
     decode(stored, index, entry) {
       decodeData(from, stored, index, entry) // Throws if the entry is invalid.

@@ -1,7 +1,8 @@
 /* The checksum of a producer's input. It is stored, so any change makes unfinished imports fail with WAL_MISMATCH. */
 import { crc32, crc32OfAll, crc32OfU32 } from '../../codec/bytes/crc32.js'
-import { encodeData, json, lineInputOf } from '../../codec/encodings/encoding.js'
+import { encodeData, json } from '../../codec/encodings/encoding.js'
 import { isStructured } from '../../codec/encodings/structured-names.js'
+import { encoderTraits } from '../../codec/encodings/traits.js'
 import type { AllFields } from '../../common/entry.js'
 import type { Encoding, EntryInput, EntryOptions } from '../../common/types/entries.js'
 import { types } from '../../util/builtins.js'
@@ -19,7 +20,7 @@ export function checksummedEntries(
   encoded: readonly EntryInput<Uint8Array>[],
 ): readonly EntryInput<Uint8Array>[] {
   if (isStructured(encoding.name)) return inputs.map(entry => ({ ...entry, data: canonicalBytes(entry.data) }))
-  if (lineInputOf(encoding)?.validate === undefined) return encoded
+  if (encoderTraits(encoding).validate === undefined) return encoded
   bareJson ??= json({ lossy: true })
   return inputs.map(entry => ({ ...entry, data: encodeData(bareJson!, entry.data) }))
 }

@@ -2,10 +2,11 @@
 
 import { isUtf8 } from 'node:buffer'
 import { findLineRuns, LineRun } from '../../codec/binary/line-runs.js'
-import { type Decoder, decodeData, encodeData, jsonOutputOf, jsonText } from '../../codec/encodings/encoding.js'
+import { type Decoder, decodeData, encodeData, jsonText } from '../../codec/encodings/encoding.js'
 import { jsonChecker } from '../../codec/encodings/plain-json.js'
+import { decoderTraits } from '../../codec/encodings/traits.js'
 import type { CursorOptions } from '../../common/backend/cursor.js'
-import { asCopy } from '../../common/depth.js'
+import { asCopy } from '../../common/encoding-context.js'
 import { metadataOf } from '../../common/entry.js'
 import { reasonOf, WalError } from '../../common/errors.js'
 import { replacedOf, setReplaced } from '../../common/replaced.js'
@@ -72,8 +73,8 @@ function payloadDecoder(
   encoding: Encoding<never, unknown>,
   { keepsValues, idSuffixOf = () => '' }: LineOptions,
 ): Decoder<LinePayload | LineRun> {
-  const json = jsonOutputOf(encoding)
-  const isStoredAsEmitted = json !== undefined && !json.hasUpcast
+  const json = decoderTraits(encoding)
+  const isStoredAsEmitted = json.output === 'json' && !json.hasUpcast
 
   const decode = (stored: Buffer, index: number, entry: EntryMetadata): LinePayload => {
     // This throws for a payload that is not valid JSON, so the stored text cannot break the line.
@@ -108,8 +109,8 @@ function valueMembers(encoding: Encoding<never, unknown>, value: unknown, stored
   const withAllDigits = isJson ? textWithLongNumbers(stored, value) : undefined
   if (withAllDigits !== undefined) return dataMember(withAllDigits)
 
-  const json = jsonOutputOf(encoding)
-  if (json !== undefined) return dataMember(jsonText(value, json.lossy))
+  const { output, lossy = false } = decoderTraits(encoding)
+  if (output === 'json') return dataMember(jsonText(value, lossy))
 
   if (types.isUint8Array(value)) return `"base64":"${toBase64(value)}"`
   const text = exactJson(() => JSON.stringify(value), value, isJson)
