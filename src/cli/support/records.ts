@@ -14,7 +14,7 @@ export const COMMAND_REMEDIES: Remedies = {
   raiseLineLimit: 'import it with a program that raises maxLineBytes',
   keepLists: 'pass --lists keep',
   changedRecords:
-    'If the records have changed, import JSON lines into a new log with --unique-by. If version 0.1.0 began this import, see the steps for 0.3.0 in walrus-wal/CHANGELOG.md.',
+    'If the records have changed, import JSON lines into a new log with --unique-by. If version 0.1.0 began this import, see walrus-wal/CHANGELOG.md#imports-that-010-began.',
 }
 
 /** Records are validated and stored unchanged. Only `structured` has to wrap them, as a string or a Buffer. */
