@@ -2,7 +2,8 @@
 
 import { isConsumerName } from '../checkpoints/name.js'
 import { WalError } from '../common/errors.js'
-import type { ConsumerWaitOptions } from '../common/types/consumers.js'
+import { viewOfHold, viewOfRow } from '../common/hold-kind.js'
+import type { ConsumerInfo, ConsumerWaitOptions } from '../common/types/consumers.js'
 import { checkArgument, checkOptions, type OptionRule, rules } from '../common/validate.js'
 import { retiringAdvice } from '../common/view-advice.js'
 
@@ -22,6 +23,11 @@ export function checkProcessedWait(name: string, index: number, options: Omit<Co
   checkArgument('waitForProcessed()', 'index', index, rules.index)
   checkOptions('waitForProcessed()', options, { timeoutMs: rules.timeout, signal: rules.signal })
   options.signal?.throwIfAborted()
+}
+
+/** Whether `waitForProcessed(name)` means this row of consumers(). It also takes a view's name, with or without the prefix. */
+export function isWaitedFor(row: ConsumerInfo, name: string): boolean {
+  return row.name === name || viewOfRow(row) === (viewOfHold(name) ?? name)
 }
 
 /** For a call that has got the plain name of a view, where it needs a consumer. */

@@ -650,7 +650,9 @@ describe('a saved state without a checkpoint', () => {
     await wal.append('second')
     await query()
     await wait(wal.consumers().find(({ lagEntries }) => lagEntries === 0)!.name)
-    await expect(wait(HOLD)).rejects.toMatchObject({ code: 'WAL_TIMEOUT' })
+    const isLagging = { code: 'WAL_TIMEOUT', message: expect.not.stringContaining('No such consumer') }
+    for (const name of [HOLD, 'daily']) await expect(wait(name)).rejects.toMatchObject(isLagging)
+    await expect(wait('dayly')).rejects.toThrow('No such consumer')
     await query({ directory: '/slow' })
     await Promise.all([HOLD, 'daily'].map(wait))
   })
