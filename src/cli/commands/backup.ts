@@ -1,3 +1,4 @@
+import { viewLabel } from '../../segments/snapshots/snapshot-folder.js'
 import { bytesText } from '../../util/byte-size.js'
 import { note } from '../support/print.js'
 import { withProgress } from '../support/progress.js'
@@ -20,5 +21,7 @@ export function reportCopy(
   if (isRestore)
     note(`The first append starts a new epoch. Readers positioned after entry ${lastIndex} get WAL_TRUNCATED.`)
   for (const warning of warnings) note(`Warning: the log was copied, but ${warning}`)
-  if (lostViews.length > 0) throw new Exit(3)
+  if (lostViews.length === 0) return
+  note(`The copy lacks the state of ${lostViews.map(viewLabel).join(' and ')}. Keep your earlier backups.`)
+  throw new Exit(3)
 }

@@ -16,6 +16,7 @@ import type { ShipOptions, ShipStats } from '../../extensions/ship/types.js'
 import { ioError, withIoErrors } from '../../file-system/io-error.js'
 import { privilegedFileSystem } from '../../file-system/root.js'
 import { BadBlocks, isEio } from '../../integrity/bad-blocks.js'
+import { viewLabel } from '../../segments/snapshots/snapshot-folder.js'
 import { abortable } from '../../util/abort.js'
 import { bytesText } from '../../util/byte-size.js'
 import { systemClock } from '../../util/clock.js'
@@ -153,7 +154,7 @@ async function shipOnce(job: Job): Promise<void> {
   report(job, outcome)
   const advice = `Run "walrus-wal verify" on the log, and see ${VIEW_RECOVERY}`
   for (const view of outcome.unarchivedViews)
-    note(`Warning: the entries are shipped, but the view '${view}' is not. ${advice}`)
+    note(`Warning: the entries are shipped, but ${viewLabel(view)} is not. ${advice}`)
   if (outcome.unarchivedViews.length > 0 || outcome.loss !== undefined) throw new Exit(3)
 }
 

@@ -9,15 +9,25 @@ import { walError } from '../../helpers/waiting.js'
 
 const STATE = Buffer.alloc(3_500_000, 'abcdefg')
 
-/** A log whose only snapshot is the only record of its first entry. */
-async function setUp() {
+/** By default, a log whose only snapshot is the only record of its first entry. */
+async function setUp({ firstIndex = 2 } = {}) {
   const fileSystem = new SimulatedFileSystem()
   const wal = await openWal('/log', { fileSystem, logger: fakeLogger().logger })
   onTestFinished(() => wal.close())
   await wal.appendBatch([Buffer.from('a'), Buffer.from('b')])
   const saved = await snapshotStore('/log/snapshots/state', { fileSystem, encoding: bytes() }).save(wal, 1, STATE)
-  await wal.truncateBefore(2)
+  await wal.truncateBefore(firstIndex)
   return { fileSystem, wal, saved }
+}
+
+function deny(fileSystem: SimulatedFileSystem, paths: RegExp): void {
+  const [openSync, listSync] = [fileSystem.openSync.bind(fileSystem), fileSystem.listSync.bind(fileSystem)]
+  function permitted(path: string): string {
+    if (paths.test(path)) throw Object.assign(new Error('EACCES: permission denied'), { code: 'EACCES' })
+    return path
+  }
+  vi.spyOn(fileSystem, 'openSync').mockImplementation((path, mode) => openSync(permitted(path), mode))
+  vi.spyOn(fileSystem, 'listSync').mockImplementation(path => listSync(permitted(path)))
 }
 
 describe.each(['wal.backup()', 'backupWal()'])('%s', call => {
@@ -73,6 +83,16 @@ describe.each(['wal.backup()', 'backupWal()'])('%s', call => {
       })
     expect(await backUp(log)).toMatchObject({ lastIndex: 2, lostViews: ['state'] })
   })
+
+  it.each([
+    { denied: /^\/log\/snapshots/, lostViews: ['*'] },
+    { denied: /^\/log\/snapshots\/state/, lostViews: ['state'] },
+    { denied: /^\/log\/.*\.snapshot$/, lostViews: ['state'] },
+  ])('reports a loss if it cannot read $denied, although the log has every entry', async ({ denied, lostViews }) => {
+    const log = await setUp({ firstIndex: 1 })
+    deny(log.fileSystem, denied)
+    expect(await backUp(log)).toMatchObject({ firstIndex: 1, lostViews, warnings: [expect.stringContaining('EACCES')] })
+  })
 })
 
 it('reports a snapshot whose checksum is valid but whose metadata is not', async () => {
@@ -85,4 +105,11 @@ it.each([true, false])('copyWal() names a store that it leaves behind, with cons
   const { fileSystem, wal } = await setUp()
   await using copy = await openWal('/copy', { fileSystem })
   expect((await copyWal(wal, copy, { consumers })).lostConsumers).toMatchObject([{ name: 'walrus.view.state' }])
+})
+
+it('copyWal() rejects if it cannot tell which stores it leaves behind', async () => {
+  const { fileSystem, wal } = await setUp()
+  await using copy = await openWal('/copy', { fileSystem })
+  deny(fileSystem, /^\/log\/snapshots/)
+  expect((await walError(copyWal(wal, copy), 'WAL_IO')).message).toContain('/log/snapshots')
 })

@@ -1,5 +1,6 @@
 import { reasonOf, type WalError } from '../../../common/errors.js'
 import type { WalInternals } from '../../../common/internals.js'
+import { viewLabel } from '../../../segments/snapshots/snapshot-folder.js'
 import type { Clock } from '../../../util/clock.js'
 import type { Archive } from '../archive/archive.js'
 import type { ShipEvents, ShipStats } from '../types.js'
@@ -84,7 +85,7 @@ export class Statistics {
     if (refreshError !== undefined)
       problems.push(`${subject} continues, but a refresh has failed, which delays pruning: ${refreshError.message}`)
     for (const { view, reason } of phase.snapshots.problems)
-      problems.push(`${subject} continues, but the view '${view}' cannot be archived, which delays pruning: ${reason}`)
+      problems.push(`${subject} continues, but ${viewLabel(view)} cannot be archived, which delays pruning: ${reason}`)
     const { lagMs, lagEntries } = this.stats(state)
     if (lagMs > this.#maxLagMs) problems.push(`${subject} lags by ${Math.round(lagMs)} ms (${lagEntries} entries).`)
     return problems
