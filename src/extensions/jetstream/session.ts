@@ -130,6 +130,8 @@ export class Session {
   readonly requestTimeoutMs: number
   /** Shared by all logs on the connection. */
   readonly leaderContact: LeaderContact
+  /** Set by retention when it may not list the log's snapshots, and cleared by any listing that succeeds. */
+  areSnapshotsDenied = false
   readonly #logger: Logger
   #hasWarnedOfVersion = false
   /** Rejects the pending results of interruptible(). */

@@ -2,7 +2,7 @@ import { type ChildProcess, spawn } from 'node:child_process'
 import { randomInt } from 'node:crypto'
 import { createSocket } from 'node:dgram'
 import { type EventEmitter, once } from 'node:events'
-import { rmSync, writeFileSync } from 'node:fs'
+import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -53,6 +53,13 @@ export class NatsServer {
   async start(): Promise<void> {
     this.#process = spawn(serverCommand(), ['-c', 'server.conf', '-l', 'log'], { cwd: this.directory, stdio: 'ignore' })
     await (await this.connect()).close()
+  }
+
+  /** Edits the configuration, and makes the running server load it. */
+  reload(edit: (config: string) => string): void {
+    const path = join(this.directory, 'server.conf')
+    writeFileSync(path, edit(readFileSync(path, 'utf8')))
+    this.#process!.kill('SIGHUP')
   }
 
   /** Waits for the server to start. remove() closes the connection. */
