@@ -1,3 +1,4 @@
+import { pipeline } from 'node:stream/promises'
 import { describe, expect, it, vi } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
 import type { Wal } from '../../../src/index.js'
@@ -68,6 +69,85 @@ describe('the reserve on a full disk', () => {
     fs.capacityBytes += Number(/recovery needs (\d+) bytes/.exec(message)![1])
     await using recovered = await open(fs)
     expect(recovered.lastIndex).toBe(1)
+  })
+})
+
+describe('the default reserve', () => {
+  const MIB = 1 << 20
+  const large = 'x'.repeat(MIB)
+  const openDefault = (fs: SimulatedFileSystem, options = {}) => openLog(fs, { clock: new ManualClock(), ...options })
+
+  it.each([true, false])('covers a kill at any write or sync of a pipeline, with O_DSYNC: %s', async supportsDsync => {
+    const fs = new SimulatedFileSystem({ supportsDsync })
+    await using wal = await openLog(fs)
+    const kills: { image: SimulatedFileSystem; acknowledged: number }[] = []
+    fs.slow = ({ kind }) => (kind === 'write' ? turns(10) : undefined)
+    fs.onOperation = ({ kind }) => {
+      if (kind === 'write' || kind === 'sync')
+        kills.push({ image: fs.killImage({ seed: 0 }), acknowledged: wal.committedIndex })
+    }
+    await pipeline(Array(1000).fill('x'.repeat(10_000)), wal.writable())
+    fs.onOperation = undefined
+    expect(await reservedBytes(fs)).toBeGreaterThan(MIB)
+
+    for (const { image, acknowledged } of kills) {
+      image.capacityBytes = image.usedBytes
+      await using recovered = await openDefault(image)
+      expect(recovered.lastIndex).toBeGreaterThanOrEqual(acknowledged)
+      expect(await reservedBytes(image)).toBeLessThanOrEqual(RESERVE_BYTES)
+    }
+  })
+
+  it.each([
+    { options: {}, entry: 'x'.repeat(100_000), bytes: RESERVE_BYTES },
+    { options: {}, entry: large, bytes: RESERVE_BYTES + MIB },
+    { options: { reserveBytes: RESERVE_BYTES }, entry: large, bytes: RESERVE_BYTES },
+    { options: { retention: { maxBytes: 8 * MIB } }, entry: large, bytes: RESERVE_BYTES + MIB / 2 },
+  ])('has $bytes bytes with the options $options, until close()', async ({ options, entry, bytes }) => {
+    const fs = new SimulatedFileSystem()
+    const wal = await openDefault(fs, options)
+    await wal.append(entry)
+    expect(await reservedBytes(fs)).toBe(bytes)
+    await wal.close()
+    expect(await reservedBytes(fs)).toBe(RESERVE_BYTES)
+  })
+
+  it('gives its growth to an append, without a pause or a deletion', async () => {
+    const fs = new SimulatedFileSystem()
+    await using wal = await openDefault(fs, { retention: { maxSegments: 9, whenFull: 'drop-oldest' } })
+    const onPause = vi.fn()
+    wal.on('pause', onPause)
+    await wal.append('first')
+    await wal.rotate()
+    await wal.append(large)
+    fs.capacityBytes = fs.usedBytes
+
+    await wal.append(large.slice(100_000))
+    expect([wal.firstIndex, await reservedBytes(fs), onPause.mock.calls]).toEqual([1, RESERVE_BYTES, []])
+  })
+
+  it('does not grow at each write to a full disk, but grows again later', async () => {
+    const fs = new SimulatedFileSystem({ capacityBytes: 2 * MIB })
+    await using wal = await openDefault(fs)
+    await wal.append(large)
+    fs.capacityBytes = Infinity
+    await wal.append(large)
+    expect(await reservedBytes(fs)).toBe(RESERVE_BYTES)
+    for (let i = 0; i < 16; i++) await wal.append(large)
+    expect(await reservedBytes(fs)).toBe(RESERVE_BYTES + MIB)
+  })
+
+  it('frees the growth of a killed process, even if an empty file comes before a long one', async () => {
+    const before = new SimulatedFileSystem()
+    const wal = await openDefault(before)
+    await wal.append(large)
+    await wal.append('small')
+    const fs = before.kill()
+    fs.place(`${directory}/${RESERVE_NAMES[0]}`, Buffer.alloc(0))
+    fs.capacityBytes = fs.usedBytes
+
+    await using recovered = await openDefault(fs)
+    expect([recovered.lastIndex, await reservedBytes(fs)]).toEqual([2, RESERVE_BYTES])
   })
 })
 
