@@ -15,6 +15,7 @@ import type { Actions, ConsumerPlan, Plan, Step } from './scenario.js'
  * - `readers`: tails and replays, and bursts that are larger than what retention keeps.
  * - `crowd`: more failing keys than a run keeps track of.
  * - `flood`: appends that arrive faster than a slow disk commits, so that some are always pending while retention is due.
+ * - `bulk`: writes that outgrow the default reserve, and a disk that fills just before the process ends in one of them.
  * - `history`: a late restart during an outage, behind many delivered segments on a slow disk.
  */
 type Theme =
@@ -28,6 +29,7 @@ type Theme =
   | 'crowd'
   | 'flood'
   | 'history'
+  | 'bulk'
 type Operation = Exclude<keyof Actions, 'write' | 'read' | 'sinkFault'>
 
 const POLICIES = ['default', 'default', 'dead-letter', 'skip', 'stop'] as const
@@ -39,6 +41,7 @@ const REPORT_FAULTS: SinkFault[] = [
   { kind: 'store-then-fail', probability: 0.3 },
 ]
 const SLOW_DISK_MS = 20
+const BULK_EVERY_MS = 10 * SECOND
 const KIB = 1024
 const DAY = 24 * 60 * MINUTE
 
@@ -59,7 +62,7 @@ class Generator {
     // A crowd costs as much as ten other runs.
     this.#theme =
       random.maybe(0.005, 'crowd') ??
-      random.maybe(0.06, 'flood', 'history', 'history') ??
+      random.maybe(0.08, 'flood', 'history', 'history', 'bulk') ??
       random.pick('none', 'overflow', 'overflow', 'traits', 'failures', 'failures', 'erasure', 'disk', 'readers')
     this.#density = random.pick(0.2, 0.35, 0.5)
     this.#healsAt = (this.#forTheme({ traits: 8, crowd: 3 }) ?? random.pick(3, 5, 10)) * MINUTE
@@ -77,6 +80,7 @@ class Generator {
     const anyConsumer = () => random.pick(...consumers).name
     const steps = [...this.#writes(needsBatches), ...this.#sinkFaults(anyConsumer)]
     if (this.#theme === 'history') steps.push({ at: this.#healsAt - random.pick(30, 35, 40) * SECOND, do: 'restart' })
+    if (this.#theme === 'bulk') steps.push(...this.#endInWrite(steps[0]!.at))
     for (const name of this.#operations()) {
       // Races need two steps at almost the same time.
       const at = random.chance(0.4) ? random.pick(...steps).at + random.pick(1, 30, 2000) : this.#anyTime()
@@ -86,8 +90,19 @@ class Generator {
     steps.sort((a, b) => a.at - b.at)
 
     const diskLatencyMs =
-      this.#forTheme({ flood: SLOW_DISK_MS, history: SLOW_DISK_MS }) ?? random.maybe(0.4, 2, SLOW_DISK_MS)
+      this.#forTheme({ flood: SLOW_DISK_MS, history: SLOW_DISK_MS, bulk: SLOW_DISK_MS }) ??
+      random.maybe(0.4, 2, SLOW_DISK_MS)
     return { healsAt: this.#healsAt, diskLatencyMs, wal, consumers, steps }
+  }
+
+  /** The first write grows the reserve, which takes about twenty operations. */
+  #endInWrite(writeAt: number): Step[] {
+    const random = this.#random
+    const at = writeAt + random.pick(random.below(30), BULK_EVERY_MS / SLOW_DISK_MS + random.below(3)) * SLOW_DISK_MS
+    return [
+      { at, do: 'diskFull', freeBytes: random.pick(0, 0, 20_000, 500_000), forMs: 40 * SECOND },
+      { at: at + 1, do: random.pick('kill', 'kill', 'powerLoss'), seed: random.below(100) },
+    ]
   }
 
   #consumer(position: number): ConsumerPlan {
@@ -140,6 +155,7 @@ class Generator {
     if (this.#theme === 'flood')
       return { retention: { maxSegments: 2, holdForConsumers: random.maybe(0.7, false) }, segmentMaxBytes: 16 * KIB }
     if (this.#theme === 'history') return { segmentMaxBytes: 16 * KIB, compression: random.maybe(0.7, 'gzip') }
+    if (this.#theme === 'bulk') return { retention: random.maybe(0.3, { maxSegments: 2 }) }
 
     const isOverflow = this.#theme === 'overflow'
     const hasFollower = consumers.some(consumer => consumer.isOnFollower)
@@ -188,6 +204,10 @@ class Generator {
           seed: random.below(1e6),
         },
       ]
+    if (this.#theme === 'bulk') {
+      const [bytes, seed] = [random.pick(140_000, 300_000, 700_000), random.below(1e6)]
+      return [{ at: 5 * SECOND, do: 'write', via: 'append', count: 5, everyMs: BULK_EVERY_MS, bytes, keys, seed }]
+    }
     if (this.#theme === 'history') {
       const everyMs = this.#healsAt / 150
       return [{ at: 0, do: 'write', via: 'append', count: 150, everyMs, bytes: 16_000, keys, seed: random.below(1e6) }]
@@ -226,7 +246,8 @@ class Generator {
   /** Readers begin just before or after another step. */
   #reads(steps: Step[]): Step[] {
     const random = this.#random
-    const probability = this.#forTheme({ readers: 1, crowd: 0, flood: 0, history: 0 }) ?? random.pick(0, this.#density)
+    const probability =
+      this.#forTheme({ readers: 1, crowd: 0, flood: 0, history: 0, bulk: 0 }) ?? random.pick(0, this.#density)
     return random.some(probability, ...steps).map(step => ({
       at: Math.max(0, step.at + random.pick(-500, 0, 1, 30)),
       do: 'read',
@@ -314,7 +335,8 @@ class Generator {
       crowd: ['restart'],
     })
     const probability =
-      this.#density * (this.#forTheme({ traits: 0.1, failures: 0.1, crowd: 0.2, flood: 0.2, history: 0.1 }) ?? 0.5)
+      this.#density *
+      (this.#forTheme({ traits: 0.1, failures: 0.1, crowd: 0.2, flood: 0.2, history: 0.1, bulk: 0.1 }) ?? 0.5)
     return [...this.#random.some(0.7, ...(themed ?? [])), ...this.#random.some(probability, ...any)]
   }
 

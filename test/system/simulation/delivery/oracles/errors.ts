@@ -48,7 +48,10 @@ function explainsRejection(
       if (name !== 'open') return false
       return (
         allows('unsyncedReserve', service.mayLackReserve) ||
-        allows('largeRecovery', service.wasDiskFull(startedAt) && exceedsReserve(service, message))
+        allows(
+          'largeRecovery',
+          service.wasDiskFull(startedAt) && mayOutgrow(service) && exceedsReserve(service, message),
+        )
       )
     }
     case 'WAL_IO':
@@ -76,6 +79,13 @@ function explainsRejection(
     default:
       return false
   }
+}
+
+/** The default reserve grows by one write, by little in a bounded log, and not while the disk lacks the space. */
+function mayOutgrow({ plan, disk, unsynced }: Service): boolean {
+  const { sync = 'always', retention } = plan.wal
+  const followsFullDisk = unsynced.some(({ createdAt }) => createdAt >= disk.firstFullAt)
+  return sync !== 'always' || retention?.maxBytes !== undefined || followsFullDisk
 }
 
 /** Whether recovery asks for more than the reserve, and for no more than a copy of the unsynced entries takes. */
