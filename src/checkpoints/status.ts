@@ -2,6 +2,7 @@
 
 import type { StoredFailure } from '../common/backend/checkpoint-store.js'
 import { describeError, isError, WalError } from '../common/errors.js'
+import type { ViewFailure } from '../common/internals.js'
 import { ifCopied, type Position } from '../common/position.js'
 import type { ConsumerInfo } from '../common/types/consumers.js'
 
@@ -24,6 +25,16 @@ export function summarizeError(error: unknown): StoredFailure['error'] {
     message: shorten(describeError(error, MESSAGE_LENGTH), MESSAGE_LENGTH),
     ...(typeof code === 'string' && { code: shorten(code, 60) }),
   }
+}
+
+/** An error of `evolve` can quote a payload, which compact() could not erase. So a view stores only its name and code. */
+export function viewError(name: string, code: string | undefined): StoredFailure['error'] {
+  return { name, message: `${code ?? name}, logged as "view failed"`, ...(code !== undefined && { code }) }
+}
+
+export function storedViewFailure({ error, index }: ViewFailure, since: number): StoredFailure {
+  const { name, code } = summarizeError(error)
+  return { error: viewError(name, code), index, since }
 }
 
 export type ConsumerStatus = Pick<

@@ -1,6 +1,7 @@
 import { checkedConsumers, logProblems } from '../api/health.js'
-import { summarizeError, withOldestRetry } from '../checkpoints/status.js'
+import { stoppedStatus, storedViewFailure, summarizeError, withOldestRetry } from '../checkpoints/status.js'
 import type { ReportedConsumer } from '../codec/metadata/health-block.js'
+import { holdKind } from '../common/hold-kind.js'
 import { internalsOf } from '../common/internals.js'
 import { isClosing } from '../common/status.js'
 import type { ConsumerInfo } from '../common/types/consumers.js'
@@ -33,7 +34,7 @@ export function describeHealth(wal: WalBase<unknown>): DescribeHealth {
 
   function current(): ReturnType<DescribeHealth['current']> {
     if (isClosing(wal) || isWriteStuck()) return undefined
-    const infos = checkedConsumers(wal)
+    const infos = checkedConsumers(wal).map(withStorableError)
     const problems = logProblems(wal, infos).map(withSince)
     sinceByProblem = new Map(problems.map(problem => [keyOf(problem), problem.since]))
     const isIdle = wal.status === 'open' && awaitedIndex === undefined && problems.length === 0 && !infos.some(hasWork)
@@ -54,6 +55,13 @@ function shortMessage({ kind, message }: Problem): string {
   const hasSteps = message.length > MESSAGE_MAX_LENGTH && ['max-bytes', 'disk-full', 'hold'].includes(kind)
   const end = hasSteps ? message.lastIndexOf('. ', MESSAGE_MAX_LENGTH - 1) + 1 : 0
   return printable(message.slice(0, end || undefined), MESSAGE_MAX_LENGTH)
+}
+
+/** The report is stored in the log's directory, so it says no more about a view's failure than its checkpoint does. */
+function withStorableError(info: ConsumerInfo): ConsumerInfo {
+  const { name, error, failedIndex: index, since } = info
+  if (holdKind(name) !== 'view' || info.state !== 'stopped' || since === undefined) return info
+  return { ...info, ...stoppedStatus(storedViewFailure({ error, index }, since)) }
 }
 
 function keyOf({ kind, name }: Problem): string {

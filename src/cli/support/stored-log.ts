@@ -1,6 +1,7 @@
 import { existsSync } from 'node:fs'
 import type { WriterReport } from '../../codec/metadata/health-block.js'
 import type { WalError } from '../../common/errors.js'
+import type { Deleter } from '../../common/hold-kind.js'
 import type { Encoding } from '../../common/types/entries.js'
 import type { WalBase, WalFollower } from '../../common/types/log.js'
 import type { BackupReport, Problem, VerifyOptions, VerifyReport } from '../../common/types/reports.js'
@@ -42,7 +43,7 @@ export interface StoredLog {
   nextStep?(problem: Problem): string | undefined
   snapshots(): Promise<{ view: string; index: number; bytes?: number }[]>
   /** Only for a directory: who holds entries. That includes the readers without a checkpoint. */
-  holds?(): Promise<HoldReport[]>
+  holds?(deleter?: Deleter): Promise<HoldReport[]>
   /** Whether deleteConsumer() would refuse the hold of this view. */
   hasView(view: string): Promise<boolean>
   verify(options: VerifyOptions): Promise<VerifyReport>
@@ -73,7 +74,7 @@ function inDirectory(directory: string): StoredLog {
     inspect: () => inspectWal(directory),
     writerReport: () => readWriterReport(nodeFileSystem, directory),
     snapshots: () => withClosing(new OpenSnapshots(nodeFileSystem, directory), describeSnapshots),
-    holds: () => readHolds(nodeFileSystem, directory).catch(noneIfCorrupt),
+    holds: deleter => readHolds(nodeFileSystem, directory, deleter).catch(noneIfCorrupt),
     hasView: async view => existsSync(viewDirectory(directory, view)),
     verify: options => verifyWal(directory, options),
     backup: (to, options) => backupWal(directory, to, options),

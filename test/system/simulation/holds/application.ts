@@ -1,10 +1,19 @@
 // A writer with a snapshotStore(), and a view in a second process, beside every way to delete entries. The rules:
 //
 // - Neither state ever misses an entry, whichever process is killed, and whenever the power fails.
-// - consumers() lists both holds.
+// - A consumer in that process misses only the entries that retention or a truncation has deleted.
+// - consumers() lists the holds of both states.
 // - Once both states save again, a full log resumes, and compact() applies every deletion.
 import { firstValueFrom, type Subscription } from 'rxjs'
-import { followWal, json, openWal, type SnapshotStore, snapshotStore, type Wal } from '../../../../src/index.js'
+import {
+  followWal,
+  json,
+  openWal,
+  type SnapshotStore,
+  snapshotStore,
+  type Wal,
+  type WalFollower,
+} from '../../../../src/index.js'
 import { scanLog } from '../../../../src/rxjs.js'
 import { fakeLogger } from '../../../helpers/fake-logger.js'
 import { Random } from '../../../helpers/random.js'
@@ -27,9 +36,13 @@ interface Actions {
   save: { behind: number }
   follow: object
   unfollow: { how: 'close' | 'kill' }
+  /** Starts a second process on the view's directory, and ends the first one once the second has answered. */
+  deploy: { how: 'close' | 'kill'; forMs: number }
   /** A power loss ends both processes, and the others only the writer. */
   restart: { how: 'close' | 'kill' | 'crash' }
   fillDisk: { forMs: number }
+  /** The consumer's handler waits, while the view goes on. */
+  hang: { forMs: number }
   /** For longer than an unlisted hold lasts without its process. */
   idle: object
   heal: object
@@ -39,6 +52,7 @@ type Step = { [Name in keyof Actions]: { do: Name; pauseMs?: number | undefined 
 interface Plan {
   limit?: keyof typeof LIMITS | undefined
   isListed?: true | undefined
+  hasConsumer?: true | undefined
   diskLatencyMs?: number | undefined
   saveIntervalMs?: number | undefined
   steps: Step[]
@@ -49,12 +63,14 @@ function generate(random: Random): Plan {
     append: () => ({ batches: random.pick(1, 5, 40) }),
     save: () => ({ behind: random.pick(0, 0, 20) }),
     unfollow: () => ({ how: random.pick('close', 'kill') }),
+    deploy: () => ({ how: random.pick('close', 'kill'), forMs: random.pick(0, 3 * SECOND) }),
     restart: () => ({ how: random.pick('close', 'kill', 'crash', 'crash') }),
+    hang: () => ({ forMs: random.pick(5 * SECOND, 30 * SECOND) }),
     fillDisk: () => ({ forMs: random.pick(100, 5 * SECOND) }),
   }
   const names: (keyof Actions)[] = [
     ...(['append', 'append', 'append', 'save', 'save', 'follow', 'follow', 'unfollow', 'restart', 'restart'] as const),
-    ...random.some(0.5, 'erase', 'truncate', 'fillDisk', 'heal'),
+    ...random.some(0.5, 'erase', 'erase', 'truncate', 'fillDisk', 'heal', 'deploy', 'hang'),
     ...random.some(0.1, 'idle' as const),
   ]
   const step = (name: keyof Actions) =>
@@ -62,6 +78,7 @@ function generate(random: Random): Plan {
   return {
     limit: random.maybe(0.8, 'maxBytes', 'maxSegments'),
     isListed: random.maybe(0.5, true),
+    hasConsumer: random.maybe(0.6, true),
     diskLatencyMs: random.maybe(0.9, 1, 5),
     saveIntervalMs: random.maybe(0.6, 20, 600 * MINUTE),
     steps: Array.from({ length: 30 }, () => step(random.pick(...names))),
@@ -110,6 +127,11 @@ class Site {
   #follower: Follower | undefined
   /** The key of the next entries. A deleted one is never used again. */
   #key = 0
+  /** The highest entry that the consumer has handled. */
+  #handledIndex = 0
+  /** The first entry that has been appended under the consumer's hold. Infinity while it may have none. */
+  #guardedFrom = Infinity
+  #hangsUntil = 0
 
   constructor(plan: Plan & Scenario, run: Run) {
     this.#plan = plan
@@ -198,6 +220,7 @@ class Site {
   async #startView(process: Process): Follower['started'] {
     await this.#untilDiskHasSpace()
     const log = await followWal(LOG, { ...optionsIn(process), pollIntervalMs: SECOND })
+    if (this.#plan.hasConsumer) void this.#consume(process, log)
     const view = scanLog(log, 'count', {
       initial: () => 0,
       evolve: (state, _, { index }) => this.#count('view', state, index),
@@ -212,10 +235,47 @@ class Site {
     return { log, subscription, query: () => log.catchUp().then(() => firstValueFrom(view)) }
   }
 
-  async unfollow({ how }: Actions['unfollow']): Promise<void> {
-    if (how === 'close') await (await this.#follower?.started)?.log[Symbol.asyncDispose]()
-    this.#follower?.process.kill()
+  /** It starts again after a full disk, after a conflict during a deploy, and after retention has passed it. */
+  async #consume(process: Process, log: WalFollower<string>): Promise<void> {
+    while (!process.isDead && log.status === 'open') {
+      const consumer = log.consumer('books', { directory: '/books' })
+      const error = await consumer.run(entries => this.#handle(entries, log.firstIndex)).catch(error => error)
+      if (error?.code === 'WAL_TRUNCATED') await Promise.allSettled([consumer.seek('start')])
+      await Promise.allSettled([consumer.close(), sleep(SECOND)])
+    }
+  }
+
+  hang({ forMs }: Actions['hang']): void {
+    this.#hangsUntil = clock.now + forMs
+  }
+
+  async #handle(entries: readonly { index: number }[], firstIndex: number): Promise<void> {
+    for (const { index } of entries) {
+      const expected = Math.max(this.#handledIndex + 1, this.#guardedFrom, firstIndex)
+      if (index > expected) this.#run.alarm('holds:entry-missed:consumer', `${index} instead of ${expected}`)
+      this.#handledIndex = Math.max(this.#handledIndex, index)
+    }
+    if (clock.now < this.#hangsUntil) await sleep(this.#hangsUntil - clock.now)
+  }
+
+  async deploy({ how, forMs }: Actions['deploy']): Promise<void> {
+    await this.#catchUp()
+    const old = this.#follower
     this.#follower = undefined
+    await this.#catchUp()
+    await sleep(forMs)
+    await this.#end(old, how)
+  }
+
+  unfollow({ how }: Actions['unfollow']): Promise<void> {
+    const follower = this.#follower
+    this.#follower = undefined
+    return this.#end(follower, how)
+  }
+
+  async #end(follower: Follower | undefined, how: 'close' | 'kill'): Promise<void> {
+    if (how === 'close') await (await follower?.started)?.log[Symbol.asyncDispose]()
+    follower?.process.kill()
     await sleep(100) // The kernel completes the I/O that has begun.
   }
 
@@ -224,7 +284,12 @@ class Site {
     await this.#untilDiskHasSpace()
     if ((await this.#follower?.started)?.subscription.closed) await this.unfollow({ how: 'close' })
     this.follow()
-    return (await this.#follower!.started).query()
+    const state = await (await this.#follower!.started).query()
+    if (this.#plan.hasConsumer && this.#guardedFrom === Infinity) {
+      await sleep(5 * SECOND)
+      this.#guardedFrom = this.#writer.wal.lastIndex + 1
+    }
+    return state
   }
 
   async restart({ how }: Actions['restart']): Promise<void> {
@@ -250,6 +315,7 @@ class Site {
 
   async idle(): Promise<void> {
     if (!this.#isListed) await this.#catchUp()
+    if (this.#follower === undefined) this.#guardedFrom = Infinity
     await sleep(70 * MINUTE)
     if (!this.#isListed) this.#checkListing()
   }
@@ -261,6 +327,7 @@ class Site {
 
   async heal(): Promise<void> {
     const { wal } = this.#writer
+    if (clock.now < this.#hangsUntil) await sleep(this.#hangsUntil - clock.now)
     await this.#catchUp()
     // The appends of earlier steps may fill the log several times.
     for (let index = -1; index < wal.lastIndex || wal.status === 'paused'; await sleep(15 * SECOND)) {

@@ -1,0 +1,179 @@
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
+import { followWal, json, project, type WalFollower } from '../../src/index.js'
+import { systemClock } from '../../src/util/clock.js'
+import { deferred } from '../../src/util/waiters.js'
+import { fakeLogger } from '../helpers/fake-logger.js'
+import { ManualClock } from '../helpers/manual-clock.js'
+import { openLog } from '../helpers/open-log.js'
+import { until } from '../helpers/waiting.js'
+
+const HOUR_MS = 3_600_000
+const HELD = { erasedEntries: 0, heldBy: [expect.stringContaining("reader 'books' of a follower")] }
+const ERASED = { erasedEntries: 1, heldBy: [] }
+
+type Book = (follower: WalFollower<number>) => Promise<unknown>
+
+async function setUp(options = {}) {
+  const fileSystem = new SimulatedFileSystem()
+  const common = { encoding: json<number>(), fileSystem, logger: fakeLogger().logger }
+  // The wait of compact() takes a few milliseconds.
+  const clock = new ManualClock()
+  clock.set(Date.now())
+  const ticking = setInterval(() => skip(clock, 4000), 1)
+  onTestFinished(() => clearInterval(ticking))
+  const wal = await openLog(fileSystem, { ...common, clock, ...options })
+  onTestFinished(() => wal.close())
+  async function follow() {
+    const follower = await followWal('/log', common)
+    onTestFinished(() => follower.close())
+    await follower.catchUp()
+    return follower
+  }
+  async function once(book: Book) {
+    await using follower = await follow()
+    await book(follower)
+  }
+  async function buyAndLeave() {
+    await wal.append(500, { key: 'grace' })
+    await wal.deleteKey('grace', 0)
+  }
+  const marks = () => fileSystem.listSync('/log/consumers').filter(name => name.startsWith('@reader'))
+  await wal.append(100, { key: 'ada' })
+  return { fileSystem, clock, wal, follow, once, buyAndLeave, marks }
+}
+
+/** Fires the timers, but leaves the time of day, at which a hold ends. */
+function skip(clock: ManualClock, ms: number): void {
+  clock.set(-ms)
+  clock.advance(ms)
+}
+
+function withConsumer(booked: number[] = []): Book {
+  return follower => {
+    const consumer = follower.consumer('books', { directory: '/books' })
+    const running = consumer.run(entries => void booked.push(...entries.map(({ data }) => data)))
+    return Promise.race([running, consumer.waitForCaughtUp()])
+  }
+}
+
+function withProjection(booked: number[] = []): Book {
+  let position: string | null = null
+  return follower => {
+    const running = project(follower, 'books', {
+      directory: '/books',
+      readPosition: () => position,
+      apply(entries) {
+        if (entries.previousPosition !== position) return false
+        booked.push(...entries.map(({ data }) => data))
+        position = entries.position
+        return true
+      },
+    })
+    return Promise.race([running, until(() => follower.consumers()[0]?.checkpointIndex === follower.lastIndex)])
+  }
+}
+
+describe.each([
+  { kind: 'consumer', create: withConsumer },
+  { kind: 'projection', create: withProjection },
+])("a follower's $kind", ({ create }) => {
+  test('delays compact() until it has read the deleted entries', async () => {
+    const { wal, once, buyAndLeave } = await setUp()
+    const booked: number[] = []
+    const book = create(booked)
+    await once(book)
+    await buyAndLeave()
+    expect(await wal.compact()).toMatchObject(HELD)
+    await once(book)
+    expect(booked).toEqual([100, 500, 0])
+    expect(await wal.compact()).toMatchObject(ERASED)
+  })
+
+  test('holds nothing against other deletions, even if it is listed', async () => {
+    const { wal, once } = await setUp({ retention: { maxBytes: 1 << 20, holdForConsumers: ['books'] } })
+    await once(create())
+    await wal.append(5)
+    await wal.truncateBefore(3, { keepHeld: true })
+    expect(wal.firstIndex).toBe(1) // The name belongs to the writer's consumer.
+    await wal.consumer('books').seek('end')
+    await wal.truncateBefore(3)
+    expect(wal.firstIndex).toBe(3)
+  })
+})
+
+test('a projection delays compact() before its first chunk is applied', async () => {
+  const { wal, follow, buyAndLeave, marks } = await setUp()
+  const database = deferred<null>()
+  onTestFinished(() => database.resolve(null))
+  const follower = await follow()
+  const signal = new AbortController()
+  const view = { directory: '/books', readPosition: () => database.promise, apply: () => true, signal: signal.signal }
+  const running = project(follower, 'books', view)
+  await until(() => marks().length > 0)
+  await buyAndLeave()
+  expect(await wal.compact()).toMatchObject(HELD)
+  signal.abort()
+  database.resolve(null)
+  await Promise.allSettled([running])
+})
+
+type Site = Awaited<ReturnType<typeof setUp>>
+test.each<[string, (site: Site) => unknown]>([
+  ['an hour', ({ clock }) => clock.set(2 * HOUR_MS)],
+  ["the writer's deleteConsumer()", ({ wal, marks }) => wal.deleteConsumer(/books\.\w+/.exec(marks()[0]!)![0])],
+])('the hold ends after %s', async (_, end) => {
+  const site = await setUp()
+  await site.once(withConsumer())
+  await site.buyAndLeave()
+  await end(site)
+  expect(await site.wal.compact()).toMatchObject(ERASED)
+})
+
+test("holdForConsumers: false also turns off the hold of a follower's consumer", async () => {
+  const { wal, once, buyAndLeave } = await setUp({ retention: { maxBytes: 1 << 20, holdForConsumers: false } })
+  await once(withConsumer())
+  await buyAndLeave()
+  expect(await wal.compact()).toMatchObject(ERASED)
+})
+
+test('the hold is renewed only while the consumer runs', async () => {
+  const { follow, marks } = await setUp()
+  const { setTimer } = systemClock
+  const renewals = new Set<() => void>()
+  using _ = vi.spyOn(systemClock, 'setTimer').mockImplementation((callback, delayMs, options) => {
+    if (delayMs !== 60_000) return setTimer(callback, delayMs, options)
+    renewals.add(callback)
+    return () => renewals.delete(callback)
+  })
+  const consumer = (await follow()).consumer('books', { directory: '/books' })
+  const running = consumer.run(() => undefined)
+  await until(() => marks().length === 1 && marks()[0]!.includes('.1.1.'))
+
+  const later = Date.now() + 2 * HOUR_MS
+  using _now = vi.spyOn(Date, 'now').mockReturnValue(later)
+  for (const renew of [...renewals]) renew()
+  await until(() => marks().every(mark => Number(mark.split('.').at(-1)) > later))
+  await consumer.stop()
+  await running
+  expect([marks().length, renewals.size]).toEqual([1, 0])
+})
+
+test('a consumer reads on if it cannot write its mark', async () => {
+  const { fileSystem, once, marks } = await setUp()
+  const filter = ({ kind, path }: { kind: string; path: string }) => kind === 'create' && path.includes('@reader')
+  fileSystem.failNth(1, { error: 'EACCES', sticky: true, filter })
+  const booked: number[] = []
+  await once(withConsumer(booked))
+  expect([booked, marks()]).toEqual([[100], []])
+})
+
+test('a consumer does not write into a backup', async () => {
+  const { fileSystem, wal } = await setUp()
+  await wal.consumer('mailer').seek('end')
+  await wal.backup('/backup')
+  const follower = await followWal('/backup', { encoding: json<number>(), fileSystem })
+  await withConsumer()(follower)
+  await follower.close()
+  expect(fileSystem.listSync('/backup/consumers')).toEqual(['mailer'])
+})
