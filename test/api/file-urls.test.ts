@@ -80,7 +80,7 @@ test('directoryStore() and restoreWal() take a file: URL', async () => {
 test("a follower's consumer and view take a file: URL as their directory", async () => {
   await openWithTwo()
   const follower = track(await followWal(pathOf('log'), { encoding }))
-  await follower.consumer('mailer', { directory: pathOf('checkpoints') }).checkpoint(1)
+  await follower.consumer('mailer', { directory: urlOf('checkpoints') }).checkpoint(1)
   const count = { initial: () => 0, evolve: (sum: number) => sum + 1, revision: 1, directory: urlOf('views') }
   expect(await firstValueFrom(scanLog(follower, 'count', count))).toBe(2)
   await follower.close()
