@@ -206,9 +206,17 @@ function checkOption(call: string, name: string, value: unknown, rule: OptionRul
   if (rule.options && isObject(value)) checkAll(call, value, rule.options, name)
 }
 
-function violation(value: unknown, { must, isSecret, isType }: OptionRule): string {
-  if (!isSecret) return `must ${must}, got ${show(value)}`
+function violation(value: unknown, rule: OptionRule): string {
+  const { must, isSecret, isType } = rule
+  if (!isSecret) return `must ${must}, got ${showRefused(value, rule)}`
   return isType(value) ? `must ${must}` : `must ${must}, got ${showType(value)}`
+}
+
+/** If the rule takes arrays, this names the item that it refuses. */
+function showRefused(value: unknown, { isType, isValid }: OptionRule): string {
+  const accepts = (items: unknown[]) => isType(items) && (isValid?.(items) ?? true)
+  const position = Array.isArray(value) && accepts([]) ? value.findIndex(item => !accepts([item])) : -1
+  return position < 0 ? show(value) : `an array with ${show((value as unknown[])[position])}`
 }
 
 /** Like show(), but without the content of a value. */

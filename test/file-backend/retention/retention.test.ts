@@ -295,6 +295,13 @@ describe('retention options', () => {
     expect((await walError(rejected(retention), 'WAL_INVALID_OPTION')).message).toContain(name)
   })
 
+  it('names the invalid item of holdForConsumers, and the name under which a store is listed', async () => {
+    const listing = (name: unknown) => rejected({ maxSegments: 2, holdForConsumers: ['mailer', name] })
+    await expect(listing('snapshots/engine')).rejects.toThrow(/'snapshots\/engine'.*: 'engine'/)
+    expect((await walError(listing('a b'), 'WAL_INVALID_OPTION')).message).toContain("'a b'")
+    await expect(listing(undefined)).rejects.toThrow('an array with undefined')
+  })
+
   it.each([[7], [{ holdForConsumers: 'yes' }], [{ maxSegments: '3' }]])('%j is a type error', async retention => {
     await expect(rejected(retention)).rejects.toBeInstanceOf(TypeError)
   })
