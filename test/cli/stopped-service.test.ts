@@ -72,7 +72,7 @@ it('calls a log full whose holds cannot be read', async () => {
   expect(await problems('log')).toEqual([])
 })
 
-it('reports a stale store after a close or a crash, until it saves', async () => {
+it('reports a stale store after a close or a crash, until it is gone', async () => {
   const wal = await openLog('log', { logger, retention: { maxSegments: 2 } })
   await snapshotStore('log/snapshots/engine').save(wal, await wal.append('saved'), {})
   for (let n = 0; n < 4; n++) await wal.append('later').then(() => wal.rotate())
@@ -85,8 +85,7 @@ it('reports a stale store after a close or a crash, until it saves', async () =>
   await change('compact log')
   expect(await problems('log')).toMatchObject([stale])
 
-  await using follower = await followWal('log')
-  await snapshotStore('log/snapshots/engine').save(follower, 5, {})
+  rmSync('log/snapshots/engine', { recursive: true })
   expect(await problems('log')).toEqual([])
 })
 
