@@ -6,8 +6,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { parseArgs } from 'node:util'
 import { measure } from './lib/measure.mjs'
-import { PUBLISHED, README_ROWS } from './lib/published.mjs'
-import { costRatio, formatResult, publish, writeTables } from './lib/report.mjs'
+import { PUBLISHED, README_ROWS, readmeRunNames } from './lib/published.mjs'
+import { costRatio, formatResult, publish, readFullRun, writeTables } from './lib/report.mjs'
 import { workloads } from './workloads/index.mjs'
 
 const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
@@ -16,7 +16,7 @@ const USAGE = `Usage: npm run bench -- [workload or group ...] [options]
   --processes N      fresh processes per side of a --base comparison (default 5)
   --threshold N      slowdown in percent that counts as a regression (default 10)
   --publish          run all published workloads, and replace bench/results and the tables
-  --readme           with --publish, run and replace only the README's rows
+  --readme           with --publish, run only the README's rows and those without a stored result
   --tables           only generate the tables again from bench/results
   --rounds N         measured rounds per contender (default 5)
   --scale N          multiply data sizes by N (default 1)
@@ -97,7 +97,7 @@ async function main() {
 }
 
 function publishedNames() {
-  return [...new Set([...Object.keys(README_ROWS), ...(options.readme ? [] : PUBLISHED)])]
+  return options.readme ? readmeRunNames(readFullRun(ROOT)) : [...new Set([...Object.keys(README_ROWS), ...PUBLISHED])]
 }
 
 function selectWorkloads() {

@@ -6,7 +6,9 @@ const { examplesTable, pageSection, readmeSection, resultTable } = await import(
   new URL('../bench/lib/report.mjs', import.meta.url).href
 )
 
-const { PUBLISHED } = await import(new URL('../bench/lib/published.mjs', import.meta.url).href)
+const { PUBLISHED, README_ROWS, readmeRunNames } = await import(
+  new URL('../bench/lib/published.mjs', import.meta.url).href
+)
 const storedRun = (name = 'latest') => JSON.parse(readProjectFile(`bench/results/${name}.json`))
 
 it.each([
@@ -37,7 +39,7 @@ it.each([
 
 it('prints the ratio of the pairs in the README, and not that of its two medians', () => {
   const samples = { 'walrus-wal': [1000, 2000, 4000], peer: [1200, 5000, 4800] }
-  const results = [{ name: 'append-blocking', unit: 'entries/s', samples }]
+  const results = [{ name: 'append-1-writer', unit: 'entries/s', samples }]
   expect(readmeSection({ node: '24.1.0', scale: 1, results })[0]).toContain('| 2K | peer: 4.8K | 1.2× slower |')
 })
 
@@ -49,16 +51,33 @@ it('shows the best peer in the README, with the caveats of the run', () => {
   expect(notes).toMatch(/^Medians on Node.js 24\..*\nMeasured on Linux\.\n.*unreliable.*$/)
 })
 
-it('shows a time in the README as seconds', () => {
+it('shows a long time in the README as seconds', () => {
   const results = [{ name: 'payments-unique', unit: 'ms CPU', samples: { 'walrus-wal': [8800], SQLite: [4400] } }]
   expect(readmeSection({ node: '24.1.0', scale: 1, results })[0]).toContain(
     '(s CPU) | 8.8 | SQLite: 4.4 | 2× the CPU |',
   )
 })
 
-it('has one stored run, with every published workload and no other', () => {
-  const names = storedRun().results.map(({ name }: { name: string }) => name)
-  expect(names.toSorted()).toEqual(PUBLISHED.toSorted())
+it('shows a short time in the README as milliseconds', () => {
+  const results = [{ name: 'follower-quiet', unit: 'ms', samples: { 'walrus-wal': [2.4], 'by hand': [1.2] } }]
+  expect(readmeSection({ node: '24.1.0', scale: 1, results })[0]).toContain('(ms) | 2.4 | by hand: 1.2 | 2× slower |')
+})
+
+it('stores each workload at most once in the full run, and only published ones', () => {
+  const names: string[] = storedRun().results.map(({ name }: { name: string }) => name)
+  expect(names.toSorted()).toEqual(PUBLISHED.filter((name: string) => names.includes(name)).toSorted())
+})
+
+it("measures a row that the full run lacks with the README's rows, and marks its origin", () => {
+  const resultOf = (name: string) => ({ name, title: name, unit: 'ms', samples: { 'walrus-wal': [2], SQLite: [1] } })
+  const others = PUBLISHED.filter((name: string) => name !== 'payments-bulk')
+  const fullRun = { ...storedRun(), results: others.map(resultOf) }
+  const names = readmeRunNames(fullRun)
+  expect(names).toEqual([...Object.keys(README_ROWS), 'payments-bulk'])
+
+  const page = pageSection(fromRoot('.'), fullRun, { ...fullRun, results: names.map(resultOf) }).join('\n')
+  expect(page.match(/† \S+/g)).toEqual(['† payments-bulk'])
+  expect(page).toContain("marked †, and come from the run of the README's rows")
 })
 
 it('shows the stored runs in the results and in the README', () => {

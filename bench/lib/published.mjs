@@ -2,7 +2,14 @@
 
 /** The results page, by heading. A row belongs here if a user could choose a store by it, whether we win or lose. */
 export const SECTIONS = {
-  'The pipeline': ['unique-random', 'unique-rising', 'payments-unique', 'payments-bulk', 'imports-corrections'],
+  'The pipeline': [
+    'unique-random',
+    'unique-rising',
+    'payments-unique',
+    'payments-bulk',
+    'payments-live',
+    'imports-corrections',
+  ],
   'Against other logs': [
     'logs-syncs',
     'logs-callers',
@@ -16,6 +23,8 @@ export const SECTIONS = {
   ],
   'Against embedded databases': [
     'append-1-writer',
+    'append-free-loop',
+    'append-blocking',
     'append-100-writers',
     'pipeline-json',
     'piped-requests',
@@ -47,15 +56,27 @@ export const SECTIONS = {
 
 export const PUBLISHED = Object.values(SECTIONS).flat()
 
-/** The README's table, by workload. It compares like with like, and must keep rows that walrus-wal loses. */
+/** The README's table, by workload. It shows what users do, and must keep rows that walrus-wal loses. */
 export const README_ROWS = {
-  'unique-random': 'A pipeline with `uniqueBy`, for each of a million lines with random ids',
+  'pipeline-objects': 'A pipeline of objects, for each of about 220 bytes',
+  'pipeline-lines': 'A pipeline of NDJSON lines, for each of about 70 bytes',
   'payments-unique': 'The program of "Record a stream", for a million payments with rising ids',
-  'payments-live': 'The same without ids, for 4,000 payments that arrive one each millisecond',
-  'append-100-writers': 'Durable appends from 100 callers',
-  'append-free-loop': 'From one caller, with both event loops free',
-  'append-blocking': 'From one caller, with both sides blocking',
+  'unique-random': 'A pipeline with `uniqueBy`, for each of a million lines with random ids',
+  'replay-entries': 'A loop over `replay()`, for each object',
+  'follower-quiet': 'The delay from `append()` to a tail in another process',
+  'logs-grouped': 'Durable appends from 64 callers, against other logs that are batched by hand',
+  'append-64-writers': 'Durable appends from 64 callers, against SQLite batched by hand',
   'append-1-writer': 'From one caller, our default against a peer that blocks',
+  'trickle-unrelated': 'The delay of another request beside appends, with syncs of 2 ms and a peer that blocks',
   'service-memory': 'Peak memory of a whole service, after 5,000 uploads',
   recovery: 'Start after `kill -9`, with the loading of code',
+}
+
+/**
+ * What `--publish --readme` measures: the README's rows, and those that the stored full run lacks. After a change to a
+ * workload or its twin, delete its result from results/latest.json and results/readme.json.
+ */
+export function readmeRunNames(fullRun) {
+  const missing = PUBLISHED.filter(name => !fullRun.results.some(result => result.name === name))
+  return [...new Set([...Object.keys(README_ROWS), ...missing])]
 }

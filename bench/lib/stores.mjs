@@ -3,12 +3,11 @@
 // only modules that Node.js has already loaded at startup.
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
+import { INSERT_ROWS, prepareInsert } from './insert-rows.mjs'
 
 const CACHE_BYTES = 64 * 2 ** 20
 /** Entries per query in a scan. */
 const PAGE_ENTRIES = 1000
-/** Rows per INSERT statement. One statement per row takes much more CPU time. */
-const INSERT_ROWS = 100
 /** About as many events as fit in the 64 MiB of a bounded log. */
 const BOUNDED_ENTRIES = 200_000
 
@@ -57,6 +56,9 @@ export const stores = {
         const chunks = wal.replay({ copy: payload === 'bytes' }).chunks()
         for await (const chunk of chunks) for (const entry of chunk) visit(entry.data)
       },
+      async scanEntries(visit) {
+        for await (const entry of wal.replay()) visit(entry.data)
+      },
       /** Only sealed segments are compressed. compact() returns when all of them are. */
       async settle() {
         if (compression === undefined) return
@@ -71,11 +73,7 @@ export const stores = {
     const [encode, decode] = payload === 'json' ? [JSON.stringify, JSON.parse] : [value => value, value => value]
     const db = await openSqlite(directory, synchronous, lockingMode)
     db.exec('CREATE TABLE IF NOT EXISTS events (id INTEGER PRIMARY KEY, data)')
-    const inserts = []
-    const insert = rows => {
-      inserts[rows.length] ??= db.prepare(`INSERT INTO events (data) VALUES ${rows.map(() => '(?)')}`)
-      inserts[rows.length].run(rows)
-    }
+    const insert = prepareInsert(db, 1, rows => `INSERT INTO events (data) VALUES ${rows}`)
     const select = db.prepare('SELECT data FROM events WHERE id = ?').pluck()
     const selectPage = db.prepare(`SELECT data FROM events WHERE id > ? ORDER BY id LIMIT ${PAGE_ENTRIES}`).pluck()
     const lastIndex = () => db.prepare('SELECT max(id) FROM events').pluck().get() ?? 0

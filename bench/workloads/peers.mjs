@@ -71,11 +71,11 @@ const lacksBlocking = ({ walrus, directory }) =>
     () => 'needs the option blocking',
   )
 
-function appendConcurrently(store, next) {
+const appendFrom = callers => (store, next) => {
   const writer = async () => {
     for (let i = 0; i < 5; i++) await store.append(next())
   }
-  return Promise.all(times(100, writer))
+  return Promise.all(times(callers, writer))
 }
 
 /** Commits 4,000 entries at a time, about a full walrus-wal commit, and fills the next batch during the commit. */
@@ -141,6 +141,16 @@ async function replay(store, count) {
     bytes += data.length
   })
   assert.equal(bytes, count * 256)
+  return count
+}
+
+/** The log delivers one entry at a time, as in a plain loop over replay(). The peers read pages. */
+async function replayEntries(store, count) {
+  let lines = 0
+  await (store.scanEntries ?? store.scan)(data => {
+    lines += data.lines.length
+  })
+  assert.equal(lines, count)
   return count
 }
 
@@ -257,7 +267,20 @@ export const jobs = [
     warmUpMs: 2000,
     contenders: { 'walrus-wal': boundedBuffer('walrus-wal'), SQLite: boundedBuffer('SQLite') },
   },
+  {
+    name: 'pipeline-objects',
+    title: 'Pipeline of objects',
+    ...writeWorkload('json', pipe),
+    unit: 'µs CPU',
+    warmUpMs: 1500,
+  },
   ...lineJobs,
+  {
+    name: 'replay-entries',
+    title: 'A loop over `replay()`, objects',
+    ...readWorkload('json', replayEntries),
+    unit: 'µs CPU',
+  },
   {
     name: 'projection',
     title: 'Rebuild state from it with `replay()`',
@@ -315,7 +338,12 @@ export const peers = [
     title: '`replay({ key })` and `append()`, no caches',
     ...commandWorkload('byHand', 'sqlite'),
   },
-  { name: 'append-100-writers', title: '`append()`, 100 callers', ...writeWorkload('json', appendConcurrently) },
+  { name: 'append-100-writers', title: '`append()`, 100 callers', ...writeWorkload('json', appendFrom(100)) },
+  {
+    name: 'append-64-writers',
+    title: '`append()`, 64 callers',
+    ...writeWorkload('json', appendFrom(64), { 'walrus-wal': stores['walrus-wal'], SQLite: stores.SQLite }),
+  },
   { name: 'get-json', title: 'Random `getSync()`', ...readWorkload('json', getRandom) },
   {
     name: 'event-loop-stall',

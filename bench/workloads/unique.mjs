@@ -4,6 +4,7 @@ import { createHash } from 'node:crypto'
 import { createReadStream, mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
+import { INSERT_ROWS, prepareInsert } from '../lib/insert-rows.mjs'
 import { openSqlite } from '../lib/stores.mjs'
 import { inputFile } from './lines.mjs'
 
@@ -27,17 +28,21 @@ const importers = {
   async SQLite(_context, directory, path) {
     const db = await openSqlite(directory)
     db.exec('CREATE TABLE records (id TEXT NOT NULL UNIQUE, data TEXT NOT NULL); BEGIN')
-    const insert = db.prepare('INSERT OR IGNORE INTO records VALUES (?, ?)')
+    const insert = prepareInsert(db, 2, rows => `INSERT OR IGNORE INTO records VALUES ${rows}`)
+    const values = []
+    let read = 0
     let stored = 0
     let rest = ''
     for await (const text of createReadStream(path, 'utf8')) {
       const lines = (rest + text).split('\n')
       rest = lines.pop()
       for (const line of lines) {
-        stored += insert.run(JSON.parse(line).id, line).changes
-        if (stored % ROWS_PER_TRANSACTION === 0) db.exec('COMMIT; BEGIN')
+        values.push(JSON.parse(line).id, line)
+        if (++read % INSERT_ROWS === 0) stored += insert(values.splice(0))
+        if (read % ROWS_PER_TRANSACTION === 0) db.exec('COMMIT; BEGIN')
       }
     }
+    stored += insert(values)
     db.exec('COMMIT')
     db.close()
     return stored

@@ -2,6 +2,7 @@
 import { createReadStream } from 'node:fs'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
+import { INSERT_ROWS, prepareInsert } from '../insert-rows.mjs'
 
 /** About the size of the log's largest commit. */
 const ROWS_PER_TRANSACTION = 10_000
@@ -14,17 +15,20 @@ const WITH_CORRECTIONS = {
       BEGIN UPDATE total SET sum = sum + new.cents; END;
     CREATE TRIGGER IF NOT EXISTS corrected AFTER UPDATE ON payments
       BEGIN UPDATE total SET sum = sum + new.cents - old.cents; END`,
-  insert: `
-    INSERT INTO payments VALUES (?1, ?2, ?3, ?4)
-    ON CONFLICT (id) DO UPDATE SET json = ?2, revision = ?3, cents = ?4 WHERE ?3 > revision`,
-  run: (insert, { id, revision, cents }, line) => insert.run(id, line, revision, cents),
+  columns: 4,
+  insert: rows => `
+    INSERT INTO payments VALUES ${rows}
+    ON CONFLICT (id) DO UPDATE SET json = excluded.json, revision = excluded.revision, cents = excluded.cents
+    WHERE excluded.revision > revision`,
+  addRow: (values, { id, revision, cents }, line) => values.push(id, line, revision, cents),
   result: 'SELECT sum AS result FROM total',
 }
 
 const WITHOUT_CORRECTIONS = {
   schema: 'CREATE TABLE IF NOT EXISTS payments (id TEXT NOT NULL UNIQUE, json)',
-  insert: 'INSERT OR IGNORE INTO payments VALUES (?, ?)',
-  run: (insert, { id }, line) => insert.run(id, line),
+  columns: 2,
+  insert: rows => `INSERT OR IGNORE INTO payments VALUES ${rows}`,
+  addRow: (values, { id }, line) => values.push(id, line),
   result: 'SELECT max(rowid) AS result FROM payments',
 }
 
@@ -38,18 +42,21 @@ export async function importPayments({ directory, file, hasCorrections }) {
     PRAGMA cache_size = -65536;
     BEGIN;
     ${job.schema}`)
-  const insert = db.prepare(job.insert)
+  const insert = prepareInsert(db, job.columns, job.insert)
 
+  const values = []
   let rows = 0
   let rest = ''
   for await (const text of createReadStream(file, 'utf8')) {
     const lines = (rest + text).split('\n')
     rest = lines.pop()
     for (const line of lines) {
-      job.run(insert, JSON.parse(line), line)
-      if (hasCorrections && ++rows % ROWS_PER_TRANSACTION === 0) db.exec('COMMIT; BEGIN')
+      job.addRow(values, JSON.parse(line), line)
+      if (++rows % INSERT_ROWS === 0) insert(values.splice(0))
+      if (hasCorrections && rows % ROWS_PER_TRANSACTION === 0) db.exec('COMMIT; BEGIN')
     }
   }
+  insert(values)
   db.exec('COMMIT')
   const { result } = db.prepare(job.result).get()
   db.close()

@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { Readable, Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
+import { INSERT_ROWS, prepareInsert } from '../insert-rows.mjs'
 import { sourceOf } from './source.mjs'
 
 const BULK_PAYMENTS = 10_000
@@ -20,30 +21,42 @@ db.exec(`
   BEGIN;
   CREATE TABLE payments (${config.hasIds ? 'id TEXT NOT NULL UNIQUE' : 'id INTEGER PRIMARY KEY'}, json);
   CREATE TABLE total (id INTEGER PRIMARY KEY, sum)`)
-const insert = db.prepare(
-  config.hasIds ? 'INSERT OR IGNORE INTO payments VALUES (?, ?)' : 'INSERT INTO payments (json) VALUES (?)',
+const columns = config.hasIds ? 2 : 1
+const into = config.hasIds ? 'OR IGNORE INTO payments' : 'INTO payments (json)'
+const insert = prepareInsert(db, columns, rows => `INSERT ${into} VALUES ${rows}`)
+const sumOfNewest = db.prepare(
+  "SELECT total(json ->> 'cents') AS cents FROM (SELECT json FROM payments ORDER BY rowid DESC LIMIT ?)",
 )
 const putTotal = db.prepare('REPLACE INTO total VALUES (1, ?)')
 
 let sum = 0
 let uncommitted = 0
+let pending = { count: 0, cents: 0, values: [] }
+
+function insertPending() {
+  const stored = insert(pending.values)
+  // Only the table knows which payments were repeats.
+  sum += stored === pending.count ? pending.cents : sumOfNewest.get(stored).cents
+  pending = { count: 0, cents: 0, values: [] }
+}
 
 function commit() {
   if (uncommitted === 0) return
   uncommitted = 0
+  insertPending()
   putTotal.run(sum)
   db.exec('COMMIT; BEGIN')
 }
 
-/** Returns what the payment adds to the sum. */
 function store(payment) {
-  if (config.hasIds) return insert.run(payment.id, JSON.stringify(payment)).changes * payment.cents
-  insert.run(JSON.stringify(payment))
-  return payment
+  if (config.hasIds) pending.values.push(payment.id)
+  pending.values.push(JSON.stringify(payment))
+  pending.cents += config.hasIds ? payment.cents : payment
+  if (++pending.count === INSERT_ROWS) insertPending()
 }
 
 function write(payment, _, done) {
-  sum += store(payment)
+  store(payment)
   uncommitted++
   if (config.everyMs && uncommitted === 1) setTimeout(commit, LIVE_COMMIT_MS)
   if (uncommitted === BULK_PAYMENTS) commit()

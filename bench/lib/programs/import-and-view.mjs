@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { createReadStream } from 'node:fs'
 import { pipeline } from 'node:stream/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { INSERT_ROWS, prepareInsert } from '../insert-rows.mjs'
 import { importBuild, openSqlite } from '../stores.mjs'
 import { importLines, publish } from './source.mjs'
 
@@ -47,7 +48,7 @@ export async function onSqlite({ directory, source }) {
     PRAGMA secure_delete = ON;
     CREATE TABLE events (seq INTEGER PRIMARY KEY AUTOINCREMENT, account TEXT, body TEXT);
     CREATE INDEX by_account ON events (account)`)
-  const insert = db.prepare('INSERT INTO events (account, body) VALUES (?, ?)')
+  const insert = prepareInsert(db, 2, rows => `INSERT INTO events (account, body) VALUES ${rows}`)
   const erase = db.prepare('DELETE FROM events WHERE account = ?')
   const readAfter = db.prepare(`SELECT seq, body FROM events WHERE seq > ? ORDER BY seq LIMIT ${CHUNK_ENTRIES}`)
 
@@ -65,10 +66,16 @@ export async function onSqlite({ directory, source }) {
   const running = updateView()
 
   await importLines(db, source, events => {
+    const values = []
     for (const event of events) {
-      if (event.type === 'Erased') erase.run(event.account)
-      insert.run(event.account, JSON.stringify(event))
+      if (event.type === 'Erased') {
+        insert(values.splice(0))
+        erase.run(event.account)
+      }
+      values.push(event.account, JSON.stringify(event))
+      if (values.length === 2 * INSERT_ROWS) insert(values.splice(0))
     }
+    insert(values)
   })
   isImported = true
   await running

@@ -3,6 +3,7 @@
 import { readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import Database from 'better-sqlite3'
+import { prepareInsert } from '../insert-rows.mjs'
 
 /** An estimate, which turns `maxBytes` into a number of rows. */
 const ROW_BYTES = 64
@@ -20,12 +21,12 @@ function openDay(directory, day) {
     `CREATE TABLE IF NOT EXISTS readings (id INTEGER PRIMARY KEY, text);
      CREATE TABLE IF NOT EXISTS totals (id INTEGER PRIMARY KEY, count, sum, lines, crc)`,
   )
-  const insert = db.prepare('INSERT INTO readings (text) VALUES (?)')
+  const insert = prepareInsert(db, 1, rows => `INSERT INTO readings (text) VALUES ${rows}`)
   const putTotals = db.prepare('REPLACE INTO totals VALUES (1, @count, @sum, @lines, @crc)')
   const totals = { day, count: 0, sum: 0, lines: 0, ...db.prepare('SELECT * FROM totals').get() }
 
   function add({ texts, values, lines, crc }) {
-    for (const text of texts) insert.run(text)
+    insert(texts)
     for (const value of values) totals.sum += value
     putTotals.run(Object.assign(totals, { count: totals.count + values.length, lines, crc }))
     db.exec('COMMIT; BEGIN')

@@ -1,6 +1,7 @@
 // The store of twin.mjs on SQLite. One transaction stores readings, updates the view and deletes the oldest readings.
 import { join } from 'node:path'
 import Database from 'better-sqlite3'
+import { prepareInsert } from '../insert-rows.mjs'
 
 /** An estimate, which turns `maxBytes` into a number of rows. */
 const ROW_BYTES = 64
@@ -14,7 +15,7 @@ export function openStore(directory, { maxBytes, commitsEachDay }) {
     CREATE TABLE IF NOT EXISTS readings (id INTEGER PRIMARY KEY, text);
     CREATE TABLE IF NOT EXISTS days (day PRIMARY KEY, count, sum);
     CREATE TABLE IF NOT EXISTS progress (id INTEGER PRIMARY KEY, lines, crc)`)
-  const insert = db.prepare('INSERT INTO readings (text) VALUES (?)')
+  const insert = prepareInsert(db, 1, rows => `INSERT INTO readings (text) VALUES ${rows}`)
   const getTotals = db.prepare('SELECT * FROM days WHERE day = ?')
   const putTotals = db.prepare('REPLACE INTO days VALUES (@day, @count, @sum)')
   const putProgress = db.prepare('REPLACE INTO progress VALUES (1, ?, ?)')
@@ -22,7 +23,7 @@ export function openStore(directory, { maxBytes, commitsEachDay }) {
 
   const commit = db.transaction(runs => {
     for (const { day, texts, values, lines, crc } of runs) {
-      for (const text of texts) insert.run(text)
+      insert(texts)
       const totals = getTotals.get(day) ?? { day, count: 0, sum: 0 }
       totals.count += values.length
       for (const value of values) totals.sum += value
