@@ -1,9 +1,11 @@
 import { once } from 'node:events'
 import { pipeline } from 'node:stream/promises'
-import { expect, it } from 'vitest'
+import { firstValueFrom } from 'rxjs'
+import { expect, it, vi } from 'vitest'
 import { DiskSwitch } from '../../src/extensions/testing/disk-switch.js'
 import { SimulatedFileSystem } from '../../src/extensions/testing/simulated.js'
 import { health, type Wal, type WalOptions } from '../../src/index.js'
+import { scanLog } from '../../src/rxjs.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
 import { ManualClock } from '../helpers/manual-clock.js'
 import { closeAfterEach, openLog } from '../helpers/open-log.js'
@@ -34,7 +36,7 @@ async function setUp(whenFull: NonNullable<WalOptions['retention']>['whenFull'] 
   }
   const reported = () =>
     lines.filter(({ level }) => level === 'warn' || level === 'error').map(line => `${line.level}: ${line.message}`)
-  return { wal, disk, consumer, lines, append, wait, reported }
+  return { wal, disk, clock, consumer, lines, append, wait, reported }
 }
 
 it('logs a pause at maxBytes at the debug level for as long as the holder advances', async () => {
@@ -195,3 +197,44 @@ async function reopenWithBacklog(retention: WalOptions['retention']) {
   const levels = () => lines.filter(({ message }) => message?.includes('delayed')).map(({ level }) => level)
   return { wal, clock, levels }
 }
+
+it("repeats 'held' at each retry of a full log, for a listener that comes late, but does not repeat the warning", async () => {
+  const { wal, clock, append, reported } = await setUp()
+  async function passTime(): Promise<void> {
+    for (let second = 0; second < 30; second++) {
+      await turns(20)
+      clock.advance(1000)
+    }
+  }
+  await walError(append(1000), 'WAL_NO_SPACE')
+  await passTime()
+  const lagging = () => reported().filter(line => line.includes('lagging consumer'))
+  const warnings = lagging()
+
+  const onHeld = vi.fn()
+  wal.on('held', onHeld)
+  await passTime()
+  expect(onHeld.mock.calls.length).toBeGreaterThan(2)
+  expect(onHeld).toHaveBeenLastCalledWith(expect.objectContaining({ consumer: 'sink' }))
+  expect(lagging()).toEqual(warnings)
+})
+
+it('logs a running view that waits for its next save only at the debug level', async () => {
+  const [clock, { logger, lines }] = [new ManualClock(), fakeLogger()]
+  const retention = { maxSegments: 2, holdForConsumers: ['count'] }
+  const wal = track(await openLog(new SimulatedFileSystem(), { retention, logger, clock }))
+  const view = scanLog(wal, 'count', { initial: () => 0, evolve: count => count + 1, saveIntervalMs: 3_600_000 })
+  view.subscribe()
+  await firstValueFrom(view)
+  for (let segment = 0; segment < 5; segment++) {
+    await wal.append(PAYLOAD)
+    await wal.rotate()
+    await turns(20)
+    clock.block(20_000)
+  }
+
+  const reports = lines.filter(({ consumer }) => consumer === 'walrus.view.count')
+  expect(new Set(reports.map(({ level, message }) => `${level}: ${message}`))).toEqual(
+    new Set(['debug: retention is delayed until a view saves']),
+  )
+})
