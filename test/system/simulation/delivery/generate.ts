@@ -95,13 +95,22 @@ class Generator {
     return { healsAt: this.#healsAt, diskLatencyMs, wal, consumers, steps }
   }
 
-  /** The first write grows the reserve, which takes about twenty operations. */
-  #endInWrite(writeAt: number): Step[] {
+  /** The first write grows the reserve, which takes about twenty operations. A failed fsync leaves a whole write to copy. */
+  #endInWrite(firstAt: number): Step[] {
     const random = this.#random
-    const at = writeAt + random.pick(random.below(30), BULK_EVERY_MS / SLOW_DISK_MS + random.below(3)) * SLOW_DISK_MS
+    const seed = random.below(100)
+    const full = { do: 'diskFull', freeBytes: random.pick(0, 0, 20_000, 500_000), forMs: 40 * SECOND } as const
+    if (random.chance(0.5)) {
+      const at = firstAt + random.below(30) * SLOW_DISK_MS
+      return [
+        { at, ...full },
+        { at: at + 1, do: random.pick('kill', 'powerLoss'), seed },
+      ]
+    }
+    const at = firstAt + BULK_EVERY_MS
     return [
-      { at, do: 'diskFull', freeBytes: random.pick(0, 0, 20_000, 500_000), forMs: 40 * SECOND },
-      { at: at + 1, do: random.pick('kill', 'kill', 'powerLoss'), seed: random.below(100) },
+      { at: at - 1, do: 'failSync', endsBy: random.pick('kill', 'kill', 'crash'), seed },
+      { at: at + SECOND / 2, ...full },
     ]
   }
 
