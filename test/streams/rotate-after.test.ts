@@ -164,6 +164,37 @@ describe('rotateAfter', () => {
     expect(await layout(await open(fs))).toBe('aB|')
   })
 
+  it('adds nothing to the segment of a marker after a kill at any point', async () => {
+    const fs = new SimulatedFileSystem()
+    const wal = await open(fs)
+    const images: SimulatedFileSystem[] = []
+    fs.onOperation = () => void images.push(fs.killImage({ seed: 0 }))
+    await pipeline(rows('aB'), wal.writable({ rotateAfter }))
+    fs.onOperation = undefined
+
+    const layouts = new Set<string>()
+    for (const image of images) {
+      const recovered = await open(image)
+      for (const id of 'xy') await pipeline([{ id }], recovered.writable({ rotateAfter }))
+      layouts.add(await layout(recovered))
+    }
+    expect([...layouts]).toEqual(['xy', 'aB|xy'])
+  })
+
+  it('stores every record, and warns, if no segment can be created', async () => {
+    const fs = new SimulatedFileSystem()
+    const { logger, lines } = fakeLogger()
+    const wal = await open(fs, { logger })
+    await wal.append({ id: 'a' })
+    fs.failNth(1, { error: 'ENOSPC', sticky: true, filter: ({ path }) => path.endsWith('next.tmp') })
+    await pipeline(rows('Bc'), wal.writable({ rotateAfter }))
+    fs.clearFaults()
+    expect(await layout(wal)).toBe('aBc')
+    expect(lines).toContainEqual(
+      expect.objectContaining({ level: 'warn', message: expect.stringMatching(/^rotation/) }),
+    )
+  })
+
   it('is exact once a full disk has space again', async () => {
     await using wal = await openMemoryWal({ encoding: json<Row>(), logger: fakeLogger().logger })
     await wal.append({ id: 'a' })
