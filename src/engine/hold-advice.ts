@@ -7,7 +7,7 @@ import { retiringAdvice } from '../common/view-advice.js'
 const FULL_LOG_RUNBOOK = 'walrus-wal/docs/operations/runbook.md#the-log-has-reached-maxbytes'
 const HELD_BY = ' The oldest entries are held by '
 
-type NamedHold = Pick<Hold, 'name' | 'kind' | 'lacksCheckpoint' | 'isRunning'>
+type NamedHold = Pick<Hold, 'name' | 'kind' | 'lacksCheckpoint' | 'isRunning' | 'reader'>
 
 /** A hold, or something else that keeps entries, such as a backup. */
 export interface Obstacle {
@@ -44,9 +44,10 @@ function withViewNames<H extends NamedHold>(holds: readonly H[]): H[] {
 }
 
 function obstacleOf(hold: NamedHold): Obstacle {
-  const { name, kind, isRunning } = hold
+  const { name, kind, isRunning, reader } = hold
   const { label, step } = HOLD_RULES[kind]
-  return { label: label(name), step: isOnlyListed(hold) ? listedStep(name) : step(name, isRunning) }
+  const usualStep = isOnlyListed(hold) ? listedStep(name) : step(name, isRunning)
+  return { label: label(name), step: reader?.step?.() ?? usualStep }
 }
 
 /** Nothing tells whether the name is that of a consumer, a view or a snapshot store, or whether its reader still exists. */

@@ -9,15 +9,27 @@ export class LoopDeliveries {
   #handle: object | undefined
   #lastBeforeSeek = 0
   #lastSinceSeek = 0
+  #passedIndex = 0
+
+  /** The loop has asked for the entries after this index. */
+  get passedIndex(): number {
+    return this.#passedIndex
+  }
 
   record(handle: object, index: number): void {
     this.#handle = handle
     this.#lastSinceSeek = index
   }
 
+  /** The loop asks for more. `index` is the last entry that it has received, or that a filter has withheld. */
+  pass(index: number = this.#lastSinceSeek): void {
+    this.#passedIndex = Math.max(this.#passedIndex, index)
+  }
+
   onSeek(): void {
     this.#lastBeforeSeek = Math.max(this.#lastBeforeSeek, this.#lastSinceSeek)
     this.#lastSinceSeek = 0
+    this.#passedIndex = 0
   }
 
   onClose(handle: object): void {
@@ -28,6 +40,7 @@ export class LoopDeliveries {
     this.#handle = undefined
     this.#lastBeforeSeek = 0
     this.#lastSinceSeek = 0
+    this.#passedIndex = 0
   }
 
   /** Whether the loop had reached this index before a seek, and has not reached it again since. */
