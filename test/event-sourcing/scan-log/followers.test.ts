@@ -5,6 +5,7 @@ import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal, health, json, type WalFollower } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
 import { deferred } from '../../../src/util/waiters.js'
+import { actAs } from '../../helpers/act-as.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { openLog } from '../../helpers/open-log.js'
 import { until } from '../../helpers/waiting.js'
@@ -237,6 +238,16 @@ describe('a volume that is mounted within another of the same device', () => {
     })
   }
 
+  test('leaves the hold of a directory at its path on the enclosing volume', async () => {
+    const { fileSystem, wal, query, heldAfter } = await setUp(LISTED)
+    await query()
+    await fileSystem.rename('/views', '/covered')
+    mount(fileSystem, 1001n)
+    await wal.append(5)
+    await query()
+    expect(heldAfter().sort()).toEqual([1, 2])
+  })
+
   test('has its own hold', async () => {
     const { fileSystem, wal, query, heldAfter } = await setUp(LISTED)
     mount(fileSystem, 1001n)
@@ -273,6 +284,15 @@ describe('the folder of the holds', () => {
     expect(await fileSystem.stat('/log/consumers')).toMatchObject({ kind: 'directory' })
   })
 
+  test.runIf(process.geteuid)("is not created by a command that opens another user's log", async () => {
+    const { fileSystem, wal } = await setUp()
+    await wal.close()
+    await fileSystem.removeDirectory('/log/consumers')
+    using _ = actAs(fileSystem, { uid: 4002, owner: 4001 })
+    await (await openLog(fileSystem, { encoding: json() })).close()
+    expect(await fileSystem.stat('/log/consumers')).toBeUndefined()
+  })
+
   test.runIf(process.geteuid).each([
     { uid: 4001, holds: 1, expected: [] },
     { uid: 4002, holds: 0, expected: ['view holds no entries'] },
@@ -280,11 +300,7 @@ describe('the folder of the holds', () => {
     const { fileSystem, wal, warnings, query } = await setUp()
     await wal.close()
     await fileSystem.removeDirectory('/log/consumers')
-    const identify = fileSystem.identify.bind(fileSystem)
-    vi.spyOn(fileSystem, 'identify').mockImplementation(async paths =>
-      (await identify(paths)).map(found => found && { ...found, user: { uid: 4001, gid: 4000 } }),
-    )
-    using _ = vi.spyOn(process as { geteuid(): number }, 'geteuid').mockReturnValue(given.uid)
+    using _ = actAs(fileSystem, { uid: given.uid, owner: 4001 })
     expect(await query()).toBe(100)
     expect(warnings()).toEqual(given.expected)
     expect((await inspectWal('/log', { fileSystem })).consumers).toHaveLength(given.holds)

@@ -3,6 +3,7 @@ import { directoryStore, shipWal, verifyArchive } from '../../../src/extensions/
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal, health, text } from '../../../src/index.js'
 import { deferred } from '../../../src/util/waiters.js'
+import { actAs } from '../../helpers/act-as.js'
 import { fakeLogger } from '../../helpers/fake-logger.js'
 import { openLog } from '../../helpers/open-log.js'
 import { tempDirectory } from '../../helpers/temp-directory.js'
@@ -94,6 +95,16 @@ describe('the shipper of a follower, beside deleteConsumed', () => {
     const error = await walError(shipWal(follower, store, { logger }), 'WAL_UNSUPPORTED')
     expect(error.message).toContain('--no-hold')
     await (await shipWal(follower, store, { logger, hold: false })).close()
+  })
+
+  it.runIf(process.geteuid)("does not create the folder of the holds in another user's log", async () => {
+    const [fs, { logger }] = [new SimulatedFileSystem(), fakeLogger()]
+    await (await openLog(fs, { logger })).close()
+    await fs.removeDirectory('/log/consumers')
+    using _ = actAs(fs, { uid: 4002, owner: 4001 })
+    await using follower = await followWal('/log', { encoding: text(), fileSystem: fs, logger })
+    await walError(shipWal(follower, directoryStore(tempDirectory('holds')), { logger }), 'WAL_UNSUPPORTED')
+    expect(await fs.stat('/log/consumers')).toBeUndefined()
   })
 })
 

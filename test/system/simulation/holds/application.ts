@@ -132,6 +132,9 @@ class Site {
   /** The first entry that has been appended under the consumer's hold. Infinity while it may have none. */
   #guardedFrom = Infinity
   #hangsUntil = 0
+  /** A process that has not yet saved after a deploy delays compact() for an hour after its death. */
+  #hasKilledStandby = false
+  #deployedAt = -Infinity
 
   constructor(plan: Plan & Scenario, run: Run) {
     this.#plan = plan
@@ -265,6 +268,7 @@ class Site {
     await this.#catchUp()
     await sleep(forMs)
     await this.#end(old, how)
+    this.#deployedAt = clock.now
   }
 
   unfollow({ how }: Actions['unfollow']): Promise<void> {
@@ -275,8 +279,15 @@ class Site {
 
   async #end(follower: Follower | undefined, how: 'close' | 'kill'): Promise<void> {
     if (how === 'close') await (await follower?.started)?.log[Symbol.asyncDispose]()
-    follower?.process.kill()
+    this.#kill(follower, how)
     await sleep(100) // The kernel completes the I/O that has begun.
+  }
+
+  #kill(follower: Follower | undefined, how: 'close' | 'kill' | 'crash'): void {
+    // The removal of that mark is not synced, so a power loss can also bring it back.
+    const isRecent = clock.now - this.#deployedAt < (how === 'crash' ? Infinity : 15 * SECOND)
+    this.#hasKilledStandby ||= how !== 'close' && isRecent
+    follower?.process.kill()
   }
 
   /** Leaves the view running, and returns its state. */
@@ -297,7 +308,7 @@ class Site {
     if (how === 'close') await Promise.allSettled([this.#writer.wal.close()])
     this.#writer.process.kill()
     if (how === 'crash') {
-      this.#follower?.process.kill()
+      this.#kill(this.#follower, how)
       this.#follower = undefined
       this.#machine.disk.crash(how, this.#random.below(1 << 30))
     }
@@ -338,7 +349,8 @@ class Site {
     await this.unfollow({ how: 'close' })
     if ((await this.#catchUp()) !== wal.lastIndex) this.#run.alarm('holds:view-behind')
     const { heldBy } = await wal.compact()
-    if (heldBy.length > 0) this.#run.alarm('holds:erasure-held', heldBy.join())
+    const unexpected = heldBy.filter(label => !(this.#hasKilledStandby && label.startsWith("reader 'count'")))
+    if (unexpected.length > 0) this.#run.alarm('holds:erasure-held', unexpected.join())
     this.#checkListing()
   }
 }
