@@ -8,10 +8,11 @@ import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
 import { bytes, json, type Wal } from '../../src/index.js'
 import { openLog } from '../helpers/open-log.js'
 
-it('refuses an object in a log of bytes, and json() for that log', async () => {
+it('refuses an object in a log of bytes, and json() for that log once it has an entry', async () => {
   const disk = new SimulatedFileSystem()
   const wal = await openLog(disk, { encoding: bytes() })
   await expect(wal.append({ item: 'tea' } as never)).rejects.toMatchObject({ code: 'ERR_INVALID_ARG_TYPE' })
+  await wal.append('tea')
   await wal.close()
 
   await expect(openLog(disk, { encoding: json() })).rejects.toMatchObject({ code: 'WAL_MISMATCH' })
