@@ -86,9 +86,9 @@ it('opens Segments on the damaged one, and verifies the repaired log after the s
 it.each(HOSTS)('advises a restore from the archive in the %s, which loses nothing', async host => {
   const { directory, path, intact } = await damagedLog(bytes => bytes.indexOf('"order":150'))
   const damaged = readFileSync(path)
-  const spare = spareDirectory()
+  const [archive, spare] = [spareDirectory(), spareDirectory()]
   writeFileSync(path, intact)
-  expect(await walrus(`ship ${directory} ${spare}/archive --once`)).toMatchObject({ status: 0 })
+  expect(await walrus(`ship ${directory} ${archive} --once`)).toMatchObject({ status: 0 })
   const wal = await openWal(directory, { encoding })
   onTestFinished(() => wal.close())
   await wal.append('"not yet shipped"')
@@ -98,8 +98,8 @@ it.each(HOSTS)('advises a restore from the archive in the %s, which loses nothin
   await expectText('verdict').toMatch(/"walrus-wal ship --once".*"walrus-wal restore --promote".*"walrus-wal repair/)
 
   await wal.close()
-  expect(await walrus(`ship ${directory} ${spare}/archive --once`)).toMatchObject({ status: 0 })
-  expect(await walrus(`restore ${spare}/archive ${spare}/restored --promote`)).toMatchObject({ status: 0 })
+  expect(await walrus(`ship ${directory} ${archive} --once`)).toMatchObject({ status: 0 })
+  expect(await walrus(`restore ${archive} ${spare}/restored --promote`)).toMatchObject({ status: 0 })
   const restored = await openWal(`${spare}/restored`, { encoding })
   onTestFinished(() => restored.close())
   await inspectIn(host, restored, 'verify')
