@@ -159,6 +159,26 @@ test('the hold is renewed only while the consumer runs', async () => {
   expect([marks().length, renewals.size]).toEqual([1, 0])
 })
 
+test('the hold of a stopped consumer reaches its checkpoint without a timer or close()', async () => {
+  const { wal, follow, marks } = await setUp()
+  const { setTimer } = systemClock
+  using _ = vi
+    .spyOn(systemClock, 'setTimer')
+    .mockImplementation((callback, delayMs, options) =>
+      setTimer(callback, delayMs >= 1000 ? Infinity : delayMs, options),
+    )
+  const follower = await follow()
+  const consumer = follower.consumer('books', { directory: '/books' })
+  const running = consumer.run(() => undefined)
+  await until(() => marks().length > 0)
+  await wal.append(5)
+  await follower.catchUp()
+  await consumer.waitForCaughtUp()
+  await consumer.stop()
+  await running
+  await until(() => marks().length === 1 && marks()[0]!.includes('.1.2.'))
+})
+
 test('a consumer reads on if it cannot write its mark', async () => {
   const { fileSystem, once, marks } = await setUp()
   const filter = ({ kind, path }: { kind: string; path: string }) => kind === 'create' && path.includes('@reader')
