@@ -38,6 +38,7 @@ describe.runIf(canLinkFiles())('a consumers directory that is a symbolic link', 
   it('is not written through if it appears while the log is open', async () => {
     const { wal, elsewhere, link } = await setUp()
     mkdirSync(elsewhere)
+    rmSync(link, { recursive: true })
     symlinkSync(elsewhere, link)
     await walError(wal.consumer('view').checkpoint(1), 'WAL_FAILED')
     await wal.close().catch(() => undefined)

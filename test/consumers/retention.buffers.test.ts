@@ -238,7 +238,6 @@ describe('retention', () => {
     await before.consumer('own', { directory: '/checkpoints' }).checkpoint(3)
     await before.close()
 
-    await fs.createDirectory('/log/consumers')
     for (const name of fs.listSync('/checkpoints')) await fs.rename(`/checkpoints/${name}`, `/log/consumers/${name}`)
     await using wal = (await open({ ...small, retention: { ...retention, holdForConsumers: ['own'] } }, { fs })).wal
     expect(wal.consumer('own').checkpointIndex).toBe(3)

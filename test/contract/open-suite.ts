@@ -362,7 +362,7 @@ export function openSuite(createFixture: SimulatedFixtureFactory): void {
       killed.place(`/log/${first}`, Buffer.concat([bytes, tail]))
       const next = createFixture()
       for (const name of await killed.list('/log')) {
-        if (name !== 'lock') await next.write(name, killed.contents(`/log/${name}`))
+        if (!['lock', 'consumers'].includes(name)) await next.write(name, killed.contents(`/log/${name}`))
       }
       return next
     }

@@ -83,7 +83,7 @@ export function simulatedFixtures(base: LogOptions = {}): SimulatedFixtureFactor
       follow: () => followWal(directory, { fileSystem: fs, encoding: text(), pollIntervalMs: 1 }),
       open: options => open(text(), options),
       openAs: open,
-      names: async () => (await fs.list(directory)).sort(),
+      names: async () => (await fs.list(directory)).filter(name => name !== 'consumers').sort(),
       read: name => fs.contents(`${directory}/${name}`),
       async write(name, bytes) {
         if ((await fs.stat(directory)) === undefined) await fs.createDirectory(directory)

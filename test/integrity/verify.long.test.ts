@@ -274,8 +274,8 @@ describe('verifyWal on a real file system', () => {
     const snapshot = async () =>
       Promise.all(
         (await readdir(path)).sort().map(async name => {
-          const { mtimeMs, size } = await stat(join(path, name))
-          return [name, mtimeMs, size, (await readFile(join(path, name))).toString('hex')]
+          const found = await stat(join(path, name))
+          return [name, found.mtimeMs, found.size, found.isFile() && (await readFile(join(path, name))).toString('hex')]
         }),
       )
     const before = await snapshot()

@@ -149,7 +149,8 @@ it.each(['close()', 'a crash'])('trimWal() after %s counts as a truncation, also
   await writer.append('A')
   if (end === 'close()') await writer.close()
   for (const name of await original.list(directory))
-    if (name !== 'lock') fileSystem.place(`${directory}/${name}`, original.contents(`${directory}/${name}`))
+    if (!['lock', 'consumers'].includes(name))
+      fileSystem.place(`${directory}/${name}`, original.contents(`${directory}/${name}`))
 
   await trimWal(directory, { before: 2, fileSystem })
   await log.catchUp()

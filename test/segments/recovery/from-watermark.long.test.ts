@@ -37,7 +37,7 @@ describe.each(['binary', 'ndjson'] as const)('recovery from the watermark, %s', 
     await image.createDirectory(directory)
     await image.syncDirectory('/')
     for (const name of await fs.list(directory))
-      image.place(`${directory}/${name}`, fs.contents(`${directory}/${name}`))
+      if (name !== 'consumers') image.place(`${directory}/${name}`, fs.contents(`${directory}/${name}`))
     return { image, path: (await segmentsIn(image))[0]! }
   }
 
