@@ -82,6 +82,8 @@ class Generator {
     if (this.#theme === 'history') steps.push({ at: this.#healsAt - random.pick(30, 35, 40) * SECOND, do: 'restart' })
     if (this.#theme === 'bulk') steps.push(...this.#endInWrite(steps[0]!.at))
     for (const name of this.#operations()) {
+      // During a recovery, that would take the space which the reserve has freed.
+      if (this.#theme === 'bulk' && name === 'diskFull') continue
       // Races need two steps at almost the same time.
       const at = random.chance(0.4) ? random.pick(...steps).at + random.pick(1, 30, 2000) : this.#anyTime()
       if (at < this.#healsAt) steps.push({ at, do: name, ...this.#argumentsOf(name, anyConsumer()) } as Step)
@@ -122,7 +124,8 @@ class Generator {
     const persistent = ['retry', 'by-status', 'http', 'webhooks'] as const
     const isPersistent = this.#theme === 'traits' || this.#theme === 'history' || isCrowd
     const policy = random.pick(...persistent, ...(isPersistent ? [] : POLICIES))
-    const deadLetter = random.maybe(policy === 'dead-letter' ? 1 : isCrowd ? 0 : 0.6, ...DEAD_LETTERS)
+    const fitting = DEAD_LETTERS.filter(kind => this.#theme !== 'bulk' || kind !== 'small-log')
+    const deadLetter = random.maybe(policy === 'dead-letter' ? 1 : isCrowd ? 0 : 0.6, ...fitting)
     const retry = {
       attempts: random.maybe(isPersistent ? 0 : 0.3, 1, 3, 4),
       whenExhausted: random.maybe(isPersistent ? 0 : 0.3, 'skip', 'stop', deadLetter && 'dead-letter'),

@@ -71,7 +71,7 @@ export class LogModel {
   create(key: string | undefined, bytes: number, ageMs = 0): Message {
     const id = this.messages.length
     const start = (id * 131) % 4000
-    const data = { id, filler: NOISE.slice(start, start + bytes) }
+    const data = { id, filler: NOISE.repeat(Math.ceil(bytes / NOISE.length)).slice(start, start + bytes) }
     const options = { key, timestamp: Date.now() - ageMs, headers: id % 2 ? { trace: `t${id}` } : undefined }
     const message: Message = { id, key, data, options, batch: [], createdAt: clock.now }
     message.batch = [message]
