@@ -24,7 +24,7 @@ export interface WalEvents {
   fail: [{ error: WalError }]
   /** Uncommitted bytes and queued commits fell to half of their limits after backpressure, or a tail truncation has ended. */
   drain: []
-  /** Retention is keeping segments for a lagging consumer. */
+  /** Retention is keeping segments for a reader. A full log repeats it at each attempt to make room. */
   held: [HeldInfo]
   /** With `whenFull: 'drop-oldest'`, retention deleted entries that were still needed. */
   drop: [DropInfo]

@@ -188,7 +188,10 @@ export interface BackupReport {
   copiedSegments: number
   /** The snapshots that are damaged or left out, and the views that cannot start on the copy. Usually empty. */
   warnings: string[]
-  /** The names of the views that cannot start on the copy. */
+  /**
+   * The names of the views and stores that cannot start on the copy, or whose snapshots could not be read. If `snapshots/`
+   * itself cannot be listed, `'*'` stands for those whose names are unknown.
+   */
   lostViews: string[]
   durationMs: number
 }
