@@ -61,7 +61,7 @@ describe('a commit arena', () => {
   ] as const)('is released by a log %s', async (_what, { kind }) => {
     const fs = new SimulatedFileSystem()
     const wal = await openLog(fs, { dsync: false })
-    fs.failNth(1, { error: 'EIO', filter: operation => operation.kind === kind })
+    fs.failNth(1, { error: 'EIO', filter: operation => operation.kind === kind && operation.path.endsWith('.wal') })
     await appendMany(wal)
     expect(wal.status).toBe('failed')
     await wal.close()
