@@ -1,8 +1,9 @@
-// Imports growing sources with `rotateBy` and a producer or `uniqueBy`, through aborts, crashes, failed fsyncs and full disks. The rules:
+// Imports growing sources with `rotateBy` or `rotateAfter`, and a producer or `uniqueBy`, through aborts, crashes, failed fsyncs
+// and full disks. The rules:
 //
 // - Each valid record is stored once and in order, and none is lost once an import has finished.
 // - `uniqueBy` refuses a record as too old only if retention may have deleted it.
-// - In each import, `rotateBy` gets each valid record once and in order.
+// - In each import, `rotateBy` or `rotateAfter` gets each valid record once and in order.
 // - No segment has two days, unless the log has warned that it could not create one.
 // - Each segment starts for a reason: another day, a restart, or a lack of space.
 import { json, openWal, type Wal } from '../../../../src/index.js'
@@ -48,6 +49,7 @@ interface Process {
   readonly imports: Map<Source, { done: Promise<void>; controller: AbortController }>
   /** Its calls may fail in any way from now on. */
   isEnding: boolean
+  hasImported: boolean
 }
 
 /** Has a method for each step. */
@@ -65,8 +67,9 @@ class Operator {
     this.#run = run
     this.#random = new Random(plan.seed)
     this.#disk = new Disk(plan.seed, plan.diskLatencyMs ?? 0)
-    this.#sources = plan.sources.map((source, id) => new Source(id, source, run))
-    this.#audit = new Audit(this.#sources, run)
+    const hasMarkers = plan.hasMarkers === true
+    this.#sources = plan.sources.map((source, id) => new Source(id, source, hasMarkers, run))
+    this.#audit = new Audit(this.#sources, hasMarkers, run)
     this.#audit.mayRotateAnywhere = plan.isBounded === true
   }
 
@@ -85,7 +88,7 @@ class Operator {
       sync,
       highWaterMark,
     })
-    this.#process = { wal, imports: new Map(), isEnding: false }
+    this.#process = { wal, imports: new Map(), isEnding: false, hasImported: false }
     this.#audit.restarts.add(wal.segments().at(-1)!.firstIndex).add(wal.lastIndex + 1)
     // Without fsync, a finished import promises nothing beyond its process.
     if (sync === 'never') for (const source of this.#sources) source.acknowledged = 0
@@ -125,6 +128,7 @@ class Operator {
     source.grow(records, this.#random)
     if (process.imports.has(source)) return
 
+    process.hasImported = true
     const controller = new AbortController()
     const onError = (error: Error) => {
       // An Observable cannot wait for a paused log.
@@ -150,6 +154,7 @@ class Operator {
   async restart({ how }: Actions['restart']): Promise<void> {
     this.#process.isEnding = true
     if (how === 'close') {
+      if (!this.#process.hasImported) this.#audit.uncheckedCuts.add(this.#process.wal.lastIndex + 1)
       await this.#process.wal.close().catch(error => {
         if (!isNoSpace(error) && !isSyncFailure(error)) throw error
       })

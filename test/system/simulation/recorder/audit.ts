@@ -10,12 +10,16 @@ export class Audit {
   mayRotateAnywhere = false
   /** The indexes at which recovery, or the first record after an open, may start a segment. */
   readonly restarts = new Set<number>()
+  /** The indexes that a process has left without opening a stream, which would have sealed a marker after a crash. */
+  readonly uncheckedCuts = new Set<number>()
   readonly #sources: readonly Source[]
+  readonly #hasMarkers: boolean
   readonly #run: Run
   readonly #stored: Reading[] = []
 
-  constructor(sources: readonly Source[], run: Run) {
+  constructor(sources: readonly Source[], hasMarkers: boolean, run: Run) {
     this.#sources = sources
+    this.#hasMarkers = hasMarkers
     this.#run = run
   }
 
@@ -43,8 +47,10 @@ export class Audit {
     const expected = this.#sources[reading.source]!.valid[this.countOf(reading.source)]
     if (reading.position !== expected?.position) alarm('wrong-entry')
 
-    const isNewDay = reading.day !== this.#stored.at(-1)?.day
-    if (isNewDay && !startsSegment && !this.mayJoinDays) alarm('two-days-in-a-segment')
+    const previous = this.#stored.at(-1)
+    const isNewDay = this.#hasMarkers ? previous?.isMarker === true : reading.day !== previous?.day
+    const mayJoin = this.mayJoinDays || (this.#hasMarkers && this.uncheckedCuts.has(index))
+    if (isNewDay && !startsSegment && !mayJoin) alarm('two-days-in-a-segment')
     if (!isNewDay && startsSegment && !this.mayRotateAnywhere && !this.restarts.has(index)) alarm('needless-segment')
     this.#stored.push(reading)
   }

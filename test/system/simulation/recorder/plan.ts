@@ -7,6 +7,8 @@ export interface Plan {
   highWaterMark?: number | undefined
   /** The log has the smallest `retention.maxBytes`, and the audit holds its entries. */
   isBounded?: true | undefined
+  /** The streams have `rotateAfter` instead of `rotateBy`, and the last record of each day is a marker. */
+  hasMarkers?: true | undefined
   diskLatencyMs?: number | undefined
   sources: SourcePlan[]
   steps: Step[]
@@ -25,6 +27,8 @@ export interface SourcePlan {
   hasLate?: true | undefined
   /** Has `uniqueBy` instead of a producer, and two streams import it at once. Only for a plan's single source. */
   hasIds?: true | undefined
+  /** The stream's own mark, which appendTo() does not take. */
+  highWaterMark?: number | undefined
   recordsPerDay: number
   /** The size of the chunks that the lines arrive in. */
   chunkBytes?: number | undefined
@@ -57,6 +61,7 @@ export function generate(random: Random): Plan {
     hasSequence: random.maybe(0.2, true),
     hasInvalid: random.maybe(0.4, true),
     hasLate: random.maybe(0.3, true),
+    highWaterMark: random.maybe(0.3, 1, 4, 200),
     recordsPerDay: random.pick(3, 8, 24),
     chunkBytes: random.maybe(0.5, 50, 1000),
   }))
@@ -79,6 +84,7 @@ export function generate(random: Random): Plan {
     sync: random.maybe(0.2, 'never'),
     highWaterMark: random.maybe(0.6, 500, 16_384),
     isBounded: random.maybe(0.4, true),
+    hasMarkers: random.maybe(0.4, true),
     diskLatencyMs: random.maybe(0.9, 1, 5),
     sources,
     steps: Array.from({ length: 20 }, () => step(random.pick(...names))),

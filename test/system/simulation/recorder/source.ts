@@ -8,7 +8,7 @@ import type { Run } from '../run.js'
 import type { SourcePlan } from './plan.js'
 
 /** It is valid if it has a day. */
-export type Reading = { source: number; position: number; day?: number }
+export type Reading = { source: number; position: number; day?: number; isMarker?: true }
 
 export const isValid = ({ day }: Reading) => day !== undefined
 
@@ -18,12 +18,14 @@ export class Source {
   acknowledged = 0
   readonly plan: SourcePlan
   readonly #id: number
+  readonly #hasMarkers: boolean
   readonly #run: Run
   readonly #readings: Reading[] = []
 
-  constructor(id: number, plan: SourcePlan, run: Run) {
+  constructor(id: number, plan: SourcePlan, hasMarkers: boolean, run: Run) {
     this.#id = id
     this.plan = plan
+    this.#hasMarkers = hasMarkers
     this.#run = run
   }
 
@@ -37,7 +39,8 @@ export class Source {
       const position = this.#readings.length + 1
       const day = Math.floor(position / recordsPerDay) - (hasLate && random.chance(0.1) ? 1 : 0)
       const isInvalid = hasInvalid && random.chance(0.1)
-      this.#readings.push({ source: this.#id, position, ...(!isInvalid && { day }) })
+      const isMarker = this.#hasMarkers && (position + 1) % recordsPerDay === 0
+      this.#readings.push({ source: this.#id, position, ...(!isInvalid && { day }), ...(isMarker && { isMarker }) })
     }
   }
 
@@ -53,11 +56,15 @@ export class Source {
     const readingOf = (chunk: unknown) => (input === 'entry' ? (chunk as { data: Reading }).data : (chunk as Reading))
 
     let calls = 0
-    const rotateBy = (chunk: unknown) => {
-      const { position, day } = readingOf(chunk)
+    const checkCall = (chunk: unknown) => {
+      const { position } = readingOf(chunk)
       if (position !== valid[calls++]?.position) this.#run.alarm('recorder:wrong-call', `record ${position}`)
-      return day
+      return readingOf(chunk)
     }
+    const rotation = this.#hasMarkers
+      ? { rotateAfter: (chunk: unknown) => checkCall(chunk).isMarker }
+      : { rotateBy: (chunk: unknown) => checkCall(chunk).day }
+    const mark = call !== 'appendTo' && { highWaterMark: this.plan.highWaterMark }
     const positionOf = (chunk: unknown) => readingOf(chunk).position
     const checkRefusal = ({ code, key }: WalError) => {
       const isDeleted = code === 'WAL_TRUNCATED' && Number(key) <= (this.valid[auditedCount() - 1]?.position ?? 0)
@@ -67,7 +74,7 @@ export class Source {
     const once = hasIds
       ? { uniqueBy: positionOf, timeOf: positionOf, onInvalid: checkRefusal }
       : { producer, onInvalid: hasInvalid && (() => undefined) }
-    const options = { input, signal, rotateBy, ...once } as never
+    const options = { input, signal, ...rotation, ...mark, ...once } as never
 
     const chunks = this.#chunks()
     if (call === 'appendTo')
