@@ -195,6 +195,24 @@ describe('rotateAfter', () => {
     )
   })
 
+  it('warns at close() if the last marker has not ended its segment', async () => {
+    const fs = new SimulatedFileSystem()
+    const { logger, lines } = fakeLogger()
+    const wal = await open(fs, { logger })
+    await wal.append({ id: 'a' })
+    fs.failNth(1, { error: 'ENOSPC', sticky: true, filter: ({ path }) => path.endsWith('next.tmp') })
+    await pipeline(rows('B'), wal.writable({ rotateAfter }))
+    await wal.close()
+    fs.clearFaults()
+
+    const reopened = await open(fs)
+    await pipeline(rows('c'), reopened.writable({ rotateAfter }))
+    expect(await layout(reopened)).toBe('aBc')
+    expect(lines).toContainEqual(
+      expect.objectContaining({ level: 'warn', message: expect.stringMatching(/^rotation/) }),
+    )
+  })
+
   it('is exact once a full disk has space again', async () => {
     await using wal = await openMemoryWal({ encoding: json<Row>(), logger: fakeLogger().logger })
     await wal.append({ id: 'a' })
