@@ -165,7 +165,6 @@ describe.each(['ndjson', 'binary'] as const)('a backup of a log in %s', testedFo
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 2)
-    await fs.createDirectory('/log/consumers')
     fs.place('/log/consumers/billing', Buffer.alloc(8192, 7))
     await wal.backup('/copy')
     expect(fs.contents('/copy/consumers/billing')).toEqual(Buffer.alloc(8192, 7))
@@ -352,7 +351,6 @@ describe('power loss during a backup', () => {
     const fs = new SimulatedFileSystem()
     const wal = await openIn('/log', { fileSystem: fs })
     await fill(wal, 7)
-    await fs.createDirectory('/log/consumers')
     fs.place('/log/consumers/billing', Buffer.alloc(8192, 7))
     const images: SimulatedFileSystem[] = []
     fs.onOperation = () => {
@@ -539,7 +537,6 @@ describe('a backup on a real file system', () => {
     }
     const wal = await openIn(join(directory, 'log'), { fileSystem })
     await fill(wal, 4)
-    await mkdir(join(directory, 'log', 'consumers'))
     await writeFile(join(directory, 'log', 'consumers', 'old'), 'x')
     const segment = wal.segments()[0]?.path ?? ''
     isDying = true

@@ -49,7 +49,6 @@ async function openTimed(options: WalOptions = {}) {
   const clock = new ManualClock()
   const wal = await openHere({ clock, ...options })
   await wal.append('before')
-  mkdirSync(at('consumers'))
   return { clock, wal }
 }
 
