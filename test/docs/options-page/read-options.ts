@@ -72,7 +72,10 @@ function callsOf({ checker, program }: Project): [string, TypeScriptSymbol][] {
 function optionsOfCall(checker: Checker, call: TypeScriptSymbol): Option[] {
   const overloads = checker.getSignaturesOfType(checker.getTypeOfSymbol(call)!, SignatureKind.Call)
   const parameters = overloads.flatMap(overload => overload.getParameters()).filter(({ name }) => name === 'options')
-  const variants = parameters.flatMap(parameter => typesOf(checker, parameter))
+  // Some calls take an index instead of their options, and the methods of a number are no options.
+  const variants = parameters
+    .flatMap(parameter => typesOf(checker, parameter))
+    .filter(type => checker.typeToString(type) !== 'number')
   const ofVariants = variants.map(variant => optionsOfType(checker, variant))
   const all = ofVariants.flat()
 
