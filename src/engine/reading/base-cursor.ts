@@ -122,6 +122,11 @@ export abstract class BaseCursor<T, Log extends CursorLog<T> = CursorLog<T>> imp
     return this.log.refusesReads
   }
 
+  /** Whether this is a tail that goes on after close(). */
+  protected get hasOutlivedLog(): boolean {
+    return false
+  }
+
   // ---- LogCursor
 
   get nextIndex(): number {
@@ -269,7 +274,8 @@ export abstract class BaseCursor<T, Log extends CursorLog<T> = CursorLog<T>> imp
 
     // The range must be settled before anything is read.
     if (this.#life.startConfirming()) return log.lease!.confirm() ?? 'again'
-    if (range.seek !== undefined) return this.isLogFinished ? 'end' : this.#findStart(range.seek)
+    if (range.seek !== undefined)
+      return this.isLogFinished && !this.hasOutlivedLog ? 'end' : this.#findStart(range.seek)
     // A cursor that may start anywhere must not start with entries that retention is removing, or has just removed.
     if (range.isFloating && !reverse) {
       const { pendingRemoval } = log

@@ -80,9 +80,11 @@ export class DecodedReads<Out> {
 
   async indexAtTime(timestamp: number, upTo: number): Promise<number> {
     const { log } = this.#keySource
+    // Only a tail searches a closed log, and only a tail can read one.
+    const lifetime = log.refusesReads ? { live: true, outlivesLog: true } : { live: false }
     // The entry is usually in the first block. The limit only turns off the read-ahead.
-    const open = (from: number, to: number) =>
-      new FileCursor(log, this.#side, { from, to, live: false, raw: true, takesRefs: true, withErased: true, limit: 1 })
+    const options = { ...lifetime, raw: true, takesRefs: true, withErased: true, limit: 1 }
+    const open = (from: number, to: number) => new FileCursor(log, this.#side, { ...options, from, to })
     for (;;) {
       const { firstIndex } = log
       try {

@@ -60,6 +60,42 @@ describe('a tail that is behind at close()', () => {
     expect(fs.openFiles).toBe(0)
   })
 
+  describe('and has not found its start at a time', () => {
+    /** The timestamp of each entry is its index. */
+    async function openTimed(fs: SimulatedFileSystem): Promise<Wal<string>> {
+      const wal = track(await openLog(fs, SEGMENTED))
+      for (const timestamp of ALL) await wal.append('entry', { timestamp })
+      return wal
+    }
+
+    test.for([1, 25, COUNT, COUNT + 1])('delivers the entries from timestamp %i on', async timestamp => {
+      const fs = new SimulatedFileSystem()
+      const wal = await openTimed(fs)
+      const tail = wal.tail({ from: { timestamp } })
+      await wal.close()
+      expect(await collectIndexes(tail)).toEqual(ALL.filter(n => n >= timestamp))
+      expect(fs.openFiles).toBe(0)
+    })
+
+    test('repeats a search that close() has interrupted', async () => {
+      const fs = new SimulatedFileSystem()
+      const wal = await openTimed(fs)
+      fs.slow = ({ kind, path }) => (kind === 'read' && path.endsWith('.wal') ? turns(400) : undefined)
+      const reading = collectIndexes(wal.tail({ from: { timestamp: 25 } }))
+      await wal.close()
+      expect(await reading).toEqual(range(25, COUNT))
+    })
+
+    test('fails if the next writer has deleted that start', async () => {
+      const fs = new SimulatedFileSystem()
+      const wal = await openTimed(fs)
+      const tail = wal.tail({ from: { timestamp: 25 } })
+      await wal.close()
+      await track(await openLog(fs)).truncateBefore(35)
+      await walError(tail.next(), 'WAL_CLOSED')
+    })
+  })
+
   test('keeps no file open between its reads', async () => {
     const fs = new SimulatedFileSystem()
     const wal = await openFilled(fs)
