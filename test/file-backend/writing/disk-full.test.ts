@@ -455,7 +455,8 @@ describe('close() on a failed log', () => {
 
 describe('ENOSPC partway through a write', () => {
   it('of several commits does not corrupt earlier entries on retry', async () => {
-    const { fs, wal, open } = await setUp()
+    // The default reserve would give up its growth for this write, and the log would retry without a pause.
+    const { fs, wal, open } = await setUp({ reserveBytes: 256 << 10 })
     const isSegmentWrite = ({ kind, path }: { kind: string; path: string }) => kind === 'write' && path.endsWith('.wal')
     // The first write group has two entries, and stops inside the second.
     const large = range(2, 5).map(index => `${index}`.repeat(1_500_001))
