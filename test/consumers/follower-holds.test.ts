@@ -1,6 +1,9 @@
+import { setTimeout as sleep } from 'node:timers/promises'
+import { firstValueFrom } from 'rxjs'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
-import { followWal, json, project, type WalFollower } from '../../src/index.js'
+import { type CompactReport, followWal, json, project, type WalFollower } from '../../src/index.js'
+import { scanLog } from '../../src/rxjs.js'
 import { systemClock } from '../../src/util/clock.js'
 import { deferred } from '../../src/util/waiters.js'
 import { fakeLogger } from '../helpers/fake-logger.js'
@@ -9,6 +12,7 @@ import { openLog } from '../helpers/open-log.js'
 import { until } from '../helpers/waiting.js'
 
 const HOUR_MS = 3_600_000
+const POLL_MS = 100
 const HELD = { erasedEntries: 0, heldBy: [expect.stringContaining("reader 'books' of a follower")] }
 const ERASED = { erasedEntries: 1, heldBy: [] }
 
@@ -20,7 +24,8 @@ async function setUp(options = {}) {
   // The wait of compact() takes a few milliseconds.
   const clock = new ManualClock()
   clock.set(Date.now())
-  const ticking = setInterval(() => skip(clock, 4000), 1)
+  let isTicking = true
+  const ticking = setInterval(() => isTicking && skip(clock, 4000), 1)
   onTestFinished(() => clearInterval(ticking))
   const wal = await openLog(fileSystem, { ...common, clock, ...options })
   onTestFinished(() => wal.close())
@@ -38,9 +43,25 @@ async function setUp(options = {}) {
     await wal.append(500, { key: 'grace' })
     await wal.deleteKey('grace', 0)
   }
+  /** Only the polls of compact() move the clock, so `durationMs` is the time that it has chosen to wait. */
+  async function timedCompact(onPoll?: (waitedMs: number) => unknown) {
+    const setTimer = clock.setTimer.bind(clock)
+    let waitedMs = 0
+    using _ = vi.spyOn(clock, 'setTimer').mockImplementation((callback, delayMs, options) => {
+      if (delayMs === POLL_MS) {
+        waitedMs += delayMs
+        void Promise.resolve(onPoll?.(waitedMs)).then(() => skip(clock, delayMs))
+      }
+      return setTimer(callback, delayMs, options)
+    })
+    isTicking = false
+    const report = await wal.compact()
+    isTicking = true
+    return report
+  }
   const marks = () => fileSystem.listSync('/log/consumers').filter(name => name.startsWith('@reader'))
   await wal.append(100, { key: 'ada' })
-  return { fileSystem, clock, wal, follow, once, buyAndLeave, marks }
+  return { fileSystem, clock, wal, follow, once, buyAndLeave, timedCompact, marks }
 }
 
 /** Fires the timers, but leaves the time of day, at which a hold ends. */
@@ -90,6 +111,20 @@ describe.each([
     expect(await wal.compact()).toMatchObject(ERASED)
   })
 
+  test('gets no entry before its hold is stored', async () => {
+    const { fileSystem, once } = await setUp()
+    const booked: number[] = []
+    let bookedWithoutHold: number[] | undefined
+    fileSystem.slow = ({ kind, path }) => {
+      if (kind !== 'create' || !path.includes('@reader') || bookedWithoutHold !== undefined) return undefined
+      return sleep(100).then(() => {
+        bookedWithoutHold = [...booked]
+      })
+    }
+    await once(create(booked))
+    expect([bookedWithoutHold, booked]).toEqual([[], [100]])
+  })
+
   test('holds nothing against other deletions, even if it is listed', async () => {
     const { wal, once } = await setUp({ retention: { maxBytes: 1 << 20, holdForConsumers: ['books'] } })
     await once(create())
@@ -116,6 +151,50 @@ test('a projection delays compact() before its first chunk is applied', async ()
   signal.abort()
   database.resolve(null)
   await Promise.allSettled([running])
+})
+
+describe('the wait of compact()', () => {
+  const LONGEST_WAIT_MS = 12_000
+
+  test("ends early if the caller is a follower's handler", async () => {
+    const { follow, buyAndLeave, timedCompact } = await setUp()
+    await buyAndLeave()
+    const compacted = deferred<CompactReport>()
+    const consumer = (await follow()).consumer('books', { directory: '/books' })
+    const running = consumer.run(async () => compacted.resolve(await timedCompact()))
+    const report = await compacted.promise
+    await consumer.stop()
+    await running
+    expect(report).toMatchObject(HELD)
+    expect(report.durationMs).toBeLessThan(LONGEST_WAIT_MS / 3)
+  })
+
+  test("goes on while a follower's consumer advances", async () => {
+    const { follow, buyAndLeave, timedCompact } = await setUp()
+    async function moveTo(index: number) {
+      await using consumer = follower.consumer('books', { directory: '/books' })
+      await consumer.seek(index)
+    }
+    await buyAndLeave()
+    const follower = await follow()
+    await moveTo(1)
+    const report = await timedCompact(ms => ms % 2000 === 0 && moveTo(1 + ms / 2000))
+    expect(report).toMatchObject({ ...ERASED, durationMs: 6000 })
+  })
+
+  test('outlasts the save interval of a view while another process saves in its directory', async () => {
+    const { fileSystem, follow, buyAndLeave, timedCompact, marks } = await setUp()
+    const view = { directory: '/views', initial: () => 0, evolve: () => 0, onDelete: () => 0 }
+    await firstValueFrom(scanLog(await follow(), 'books', view))
+    const saver = fileSystem.listSync('/log/consumers').find(name => name.startsWith('@view'))!
+    await buyAndLeave()
+    // The process that saves has passed the deletion, and the other one has not.
+    const standby = saver.replace(/^@view.books.\w+/, '@reader.books.0123abcd')
+    await (await fileSystem.open(`/log/consumers/${standby}`, 'create')).close()
+    await firstValueFrom(scanLog(await follow(), 'books', view))
+    expect(marks()).toEqual([standby])
+    expect(await timedCompact()).toMatchObject({ ...HELD, durationMs: LONGEST_WAIT_MS })
+  })
 })
 
 type Site = Awaited<ReturnType<typeof setUp>>

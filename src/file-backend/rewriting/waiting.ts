@@ -6,6 +6,8 @@ import { type Clock, pauseOrAbort, settlesWithin, systemClock } from '../../util
 
 /** The longest wait. By default, a follower's view saves every 10 s. */
 const PATIENCE_MS = 12_000
+/** A follower's consumer gets that time for its handler, and a second each to store its checkpoint and to move its mark. */
+const FOLLOWER_PATIENCE_MS = HOLD_PATIENCE_MS + 2000
 const SAVE_POLL_MS = 100
 const CONSUMER_POLL_MS = 10
 
@@ -25,15 +27,41 @@ export function waitForReaders(holding: readonly Hold[], wait: Wait): Promise<un
   const views = holding.filter(hold => hold.isRunning && hold.kind === 'view')
   const consumers = holding.filter(hold => hold.isRunning && hold.kind !== 'view')
   if (saved.length + views.length + consumers.length === 0) return undefined
-  const waits = [waitForSaves(saved, wait), saveViews(views, wait), waitForConsumers(consumers, wait)]
+  const remoteConsumers = followersConsumers(saved, wait.holds)
+  const states = saved.filter(hold => !remoteConsumers.includes(hold))
+  const waits = [
+    waitForSaves(states, wait, PATIENCE_MS),
+    waitForSaves(remoteConsumers, wait, FOLLOWER_PATIENCE_MS),
+    saveViews(views, wait),
+    waitForConsumers(consumers, wait),
+  ]
   return abortable(Promise.all(waits), wait.signal)
 }
 
-/** Nothing can make a saved state save. Without the wait, a job that deletes and compacts might never end on a busy log. */
-async function waitForSaves(awaited: readonly Hold[], { holds, clock, signal, index }: Wait): Promise<void> {
+/**
+ * Those whose handler may be waiting for the caller. A view has the same kind of hold while another process saves in its
+ * directory, but it advances only at the interval of a save.
+ */
+function followersConsumers(saved: readonly Hold[], holds: Holds): Hold[] {
+  const views = holds.list('compact').filter(({ kind }) => kind === 'follower-view')
+  const viewNames = new Set(views.map(({ stateName }) => stateName))
+  return saved.filter(({ kind, stateName }) => kind === 'follower-reader' && !viewNames.has(stateName))
+}
+
+/**
+ * Nothing can make a saved state save. Without the wait, a job that deletes and compacts might never end on a busy log.
+ * Gives up once the slowest one has not advanced for `idleMs`.
+ */
+async function waitForSaves(awaited: readonly Hold[], wait: Wait, idleMs: number): Promise<void> {
+  const { holds, clock, signal, index } = wait
   const isAwaited = isAmong(awaited)
-  const deadline = clock.monotonic() + PATIENCE_MS
-  while (clock.monotonic() < deadline && holds.needing('compact', index).some(isAwaited)) {
+  const startedAt = clock.monotonic()
+  let slowest = { from: 0, since: startedAt }
+  while (true) {
+    const from = minimum(holds.list('compact').flatMap(hold => (isAwaited(hold) ? hold.neededFrom : [])))
+    const now = clock.monotonic()
+    if (from > slowest.from) slowest = { from, since: now }
+    if (from > index || now - slowest.since >= idleMs || now - startedAt >= PATIENCE_MS) return
     signal.throwIfAborted()
     await pauseOrAbort(clock, SAVE_POLL_MS, signal)
     await holds.refresh()
