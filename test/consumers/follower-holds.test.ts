@@ -47,12 +47,12 @@ async function setUp(options = {}) {
   async function timedCompact(onPoll?: (waitedMs: number) => unknown) {
     const setTimer = clock.setTimer.bind(clock)
     let waitedMs = 0
-    using _ = vi.spyOn(clock, 'setTimer').mockImplementation((callback, delayMs, options) => {
+    using _ = vi.spyOn(clock, 'setTimer').mockImplementation((callback, delayMs) => {
       if (delayMs === POLL_MS) {
         waitedMs += delayMs
         void Promise.resolve(onPoll?.(waitedMs)).then(() => skip(clock, delayMs))
       }
-      return setTimer(callback, delayMs, options)
+      return setTimer(callback, delayMs)
     })
     isTicking = false
     const report = await wal.compact()
