@@ -1,6 +1,6 @@
 import { firstValueFrom } from 'rxjs'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { inspectWal } from '../../../src/extensions/admin/index.js'
+import { backupWal, inspectWal } from '../../../src/extensions/admin/index.js'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/index.js'
 import { followWal, health, json, type WalFollower } from '../../../src/index.js'
 import { scanLog } from '../../../src/rxjs.js'
@@ -131,6 +131,42 @@ describe('a lost folder', () => {
     for (const directory of ['/views', '/new-volume'])
       await expect(query({ from: 'start', directory })).rejects.toThrow('It has run before')
     expect(await query({ from: 'start', directory: '/report', hold: false })).toBe(5)
+  })
+})
+
+describe('a view whose snapshots are ahead of a restored log', () => {
+  async function restore({ isErased }: { isErased: boolean }) {
+    const { fileSystem, wal, query } = await setUp()
+    await wal.append(5)
+    await wal.deleteKey('ada', 0)
+    await query()
+    if (isErased) await wal.compact()
+    await wal.backup('/backup')
+    for (const expected of [106, 107]) {
+      await wal.append(1)
+      expect(await query()).toBe(expected)
+    }
+    await wal.close()
+    await fileSystem.rename('/log', '/old')
+    await backupWal('/backup', '/log', { fileSystem })
+    return { fileSystem, query }
+  }
+
+  test('is rebuilt if no entry was erased', async () => {
+    const { query } = await restore({ isErased: false })
+    expect(await query()).toBe(105)
+  })
+
+  test('is refused after an erasure, until its folder is deleted', async () => {
+    const { fileSystem, query } = await restore({ isErased: true })
+    await expect(query()).rejects.toMatchObject({ code: 'WAL_ERASED' })
+    await fileSystem.rename('/views', '/deleted')
+    expect(await query()).toBe(5)
+  })
+
+  test('leaves out the erased entries with hold: false', async () => {
+    const { query } = await restore({ isErased: true })
+    expect(await query({ hold: false })).toBe(5)
   })
 })
 

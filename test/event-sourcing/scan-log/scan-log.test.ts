@@ -233,7 +233,7 @@ test('answers if the log is truncated while the snapshot is being loaded', async
   await wal.appendBatch(sales(5))
   vi.spyOn(classOf(snapshots) as Snapshots<Total>, 'loadNewest').mockImplementationOnce(async () => {
     await wal.truncateAfter(2)
-    return { snapshot: undefined, hasOtherRevision: false }
+    return { snapshot: undefined, hasOtherRevision: false, hasSkipped: false }
   })
   expect(await centsOf(scan())).toBe(2)
 })
