@@ -2,6 +2,7 @@ import { randomUUID } from 'node:crypto'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import type { WalEvents } from '../../common/types/events.js'
 import { systemClock } from '../../util/clock.js'
+import type { SavedStates } from './saved-states.js'
 import type { InspectedLog } from './source.js'
 
 /** Activity during one sampling interval. */
@@ -34,14 +35,16 @@ export class Sampler {
   /** Changes whenever indexes may have been reused, so that the page discards its cached entries. */
   generation = ''
   readonly #log: InspectedLog
+  readonly #savedStates: SavedStates
   readonly #samples: Sample[] = []
   #counters = emptyCounters()
   #cancelTimer: (() => void) | undefined
   #requestedAt = 0
   #lastAt = 0
 
-  constructor(log: InspectedLog) {
+  constructor(log: InspectedLog, savedStates: SavedStates) {
     this.#log = log
+    this.#savedStates = savedStates
   }
 
   /** Returns the samples after `time` and starts sampling if it is stopped. */
@@ -95,7 +98,7 @@ export class Sampler {
     const now = systemClock.monotonic()
     if (reader.status === 'closed' || now - this.#requestedAt > IDLE_TIMEOUT_MS) return this.close()
     // The state endpoint makes the same call and reports its error.
-    const consumers = await this.#log.consumers().catch(() => [])
+    const consumers = await this.#savedStates.rows().catch(() => [])
     if (this.#cancelTimer === undefined) return
     const { usedBytes, pendingBytes } = reader.stats()
     const { commitMs, syncMs, ...counts } = this.#counters

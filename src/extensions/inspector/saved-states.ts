@@ -3,6 +3,7 @@ import type { FileSystem } from '../../common/backend/file-system.js'
 import type { SnapshotMetadata } from '../../common/backend/snapshot-medium.js'
 import { internalsOf } from '../../common/internals.js'
 import { readIfIntact } from '../../file-backend/retention/stored-holds.js'
+import { isGone } from '../../segments/follower/writer-info.js'
 import { SNAPSHOTS_NAME } from '../../segments/model/name.js'
 import { parseSnapshotTime } from '../../segments/snapshots/snapshot-file.js'
 import { type ListedSnapshot, listSnapshots } from '../../segments/snapshots/snapshot-folder.js'
@@ -26,9 +27,11 @@ export class SavedStates {
     this.#log = log
   }
 
-  /** Without `isSettled`, a snapshot can be of an entry that this follower has yet to see. */
-  async correct(rows: readonly InspectedConsumer[], isSettled: boolean): Promise<Row[]> {
-    const { fs } = this.#log
+  async rows(): Promise<Row[]> {
+    const { fs, isWriter } = this.#log
+    // Otherwise, a snapshot can be of an entry that this follower has yet to see.
+    const isSettled = isWriter || isGone((await this.#log.askWriter()).writer)
+    const rows = await this.#log.consumers()
     const checked = new Map<string, Promise<SnapshotMetadata | undefined>>()
     const read = async (path: string) => {
       const [file] = (await fs!.identify?.([path])) ?? []

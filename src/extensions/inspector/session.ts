@@ -22,16 +22,17 @@ export function startSession(log: InspectedLog | UnreadableLog, options: Inspect
     return { log, verification }
   }
   const { reader } = log
+  const savedStates = new SavedStates(log)
   return {
     log,
     options,
-    sampler: new Sampler(log),
+    sampler: new Sampler(log, savedStates),
     verification: new Verification(
       verifyOptions => reader.verify(verifyOptions),
       () => reader.committedIndex,
     ),
     compressedSizes: new CompressedSizes(),
-    savedStates: new SavedStates(log),
+    savedStates,
   }
 }
 

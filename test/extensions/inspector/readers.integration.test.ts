@@ -97,6 +97,7 @@ describe.each(HOSTS)('the inspector in the %s', host => {
     damageNewest(store.directory)
     await expectText(stateOf(/engine/)).toBe('no usable snapshot')
     await expectText(cellOf(/engine/, 'Lag')).toBe('3')
+    await expectText(page.locator('.u-series', { hasText: 'engine' }).locator('.u-value')).toBe('3')
   })
 
   it('frees a log from a listed store by the steps that it shows', async () => {
