@@ -15,6 +15,7 @@ import { CompressedFile } from '../../segments/reading/compressed-file.js'
 import { openSegment } from '../../segments/reading/open-segment.js'
 import { ScanFailure } from '../../segments/reading/scan.js'
 import { compress } from '../../segments/writing/compress.js'
+import { lacksSpaceForFile } from '../../segments/writing/reserve.js'
 import { readParts } from '../../segments/writing/rewrite.js'
 import { abortable, onAbort } from '../../util/abort.js'
 import { type Clock, pauseOrAbort } from '../../util/clock.js'
@@ -112,7 +113,11 @@ export class Rewriter {
    * Where an open file cannot be replaced, steps 2 to 5 are repeated for a few seconds while the rename is refused. The
    * waiting happens outside the write queue, so appends continue. After that, the call rejects with WAL_IO.
    */
-  async rewrite(segment: Segment, request: RewriteRequest): Promise<{ erasedEntries: number } | undefined> {
+  rewrite(segment: Segment, request: RewriteRequest): Promise<{ erasedEntries: number } | undefined> {
+    return this.#host.writer.store.reserve.useGrowth(() => this.#rewriteOnce(segment, request), lacksSpaceForFile)
+  }
+
+  async #rewriteOnce(segment: Segment, request: RewriteRequest): Promise<{ erasedEntries: number } | undefined> {
     const { fs, writer, keyIndex } = this.#host
     const { store } = writer
     let source: File | undefined

@@ -1,7 +1,9 @@
 import { pipeline } from 'node:stream/promises'
+import { firstValueFrom } from 'rxjs'
 import { describe, expect, it, vi } from 'vitest'
 import { SimulatedFileSystem } from '../../../src/extensions/testing/simulated.js'
-import type { Wal } from '../../../src/index.js'
+import { snapshotStore, type Wal } from '../../../src/index.js'
+import { scanLog } from '../../../src/rxjs.js'
 import { RESERVE_NAMES } from '../../../src/segments/model/name.js'
 import { Reserve } from '../../../src/segments/writing/reserve.js'
 import { ManualClock } from '../../helpers/manual-clock.js'
@@ -124,6 +126,52 @@ describe('the default reserve', () => {
 
     await wal.append(large.slice(100_000))
     expect([wal.firstIndex, await reservedBytes(fs), onPause.mock.calls]).toEqual([1, RESERVE_BYTES, []])
+  })
+
+  async function openGrownOnFullDisk() {
+    const fs = new SimulatedFileSystem()
+    const wal = await openDefault(fs)
+    await wal.append('secret', { key: 'person' })
+    await wal.deleteKey('person', 'erased')
+    await wal.rotate()
+    await wal.append(large)
+    await wal.append('small')
+    fs.capacityBytes = fs.usedBytes
+    return { fs, wal }
+  }
+
+  const saveStore = (wal: Wal<string>, fileSystem: SimulatedFileSystem) =>
+    snapshotStore<string>(`${directory}/snapshots/state`, { fileSystem }).save(wal, 4, large.slice(MIB / 2))
+
+  it.each([
+    { call: 'rotate()', run: (wal: Wal<string>) => wal.rotate(), result: { lastIndex: 4 } },
+    { call: 'compact()', run: (wal: Wal<string>) => wal.compact(), result: { erasedEntries: 1, heldBy: [] } },
+    { call: 'a snapshot store', run: saveStore, result: { index: 4 } },
+  ])('gives its growth to $call', async ({ run, result }) => {
+    const { fs, wal } = await openGrownOnFullDisk()
+    expect(await run(wal, fs)).toMatchObject(result)
+    expect(await reservedBytes(fs)).toBe(RESERVE_BYTES)
+    await wal.close()
+  })
+
+  it('gives its growth to the save of a view', async () => {
+    const { fs, wal } = await openGrownOnFullDisk()
+    fs.capacityBytes += 64 << 10
+    const initial = () => large.slice(MIB / 2)
+    const view = scanLog(wal, 'state', { initial, evolve: state => state, onDelete: state => state })
+    view.subscribe()
+    await firstValueFrom(view)
+    expect(await wal.compact()).toMatchObject({ erasedEntries: 1, heldBy: [] })
+    expect(await reservedBytes(fs)).toBe(RESERVE_BYTES)
+    await wal.close()
+  })
+
+  it('keeps its fixed part from a snapshot that does not fit', async () => {
+    const { fs, wal } = await openGrownOnFullDisk()
+    const store = snapshotStore<string>(`${directory}/snapshots/state`, { fileSystem: fs })
+    await expect(store.save(wal, 4, large + large)).rejects.toMatchObject({ code: 'WAL_NO_SPACE' })
+    expect(await reservedBytes(fs)).toBe(RESERVE_BYTES)
+    await wal.close()
   })
 
   it('does not grow at each write to a full disk, but grows again later', async () => {
