@@ -2,7 +2,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { firstValueFrom } from 'rxjs'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { SimulatedFileSystem } from '../../src/extensions/testing/index.js'
-import { type CompactReport, followWal, json, project, type WalFollower } from '../../src/index.js'
+import { type CompactReport, followWal, json, openWal, project, type WalFollower } from '../../src/index.js'
 import { scanLog } from '../../src/rxjs.js'
 import { systemClock } from '../../src/util/clock.js'
 import { deferred } from '../../src/util/waiters.js'
@@ -275,4 +275,18 @@ test('a consumer does not write into a backup', async () => {
   await withConsumer()(follower)
   await follower.close()
   expect(fileSystem.listSync('/backup/consumers')).toEqual(['mailer'])
+})
+
+test('a consumer that has started on a restored log holds it after the first append', async () => {
+  const { fileSystem, wal } = await setUp()
+  await wal.backup('/restored')
+  const options = { encoding: json<number>(), fileSystem, logger: fakeLogger().logger }
+  await using restored = await openWal('/restored', options)
+  await using follower = await followWal('/restored', options)
+  const consumer = follower.consumer('books', { directory: '/books' })
+  // The consumer stores no checkpoint, so nothing else makes it write its mark.
+  await consumer.chunks().next()
+  await restored.append(5)
+  await until(() => fileSystem.listSync('/restored/consumers').some(name => name.startsWith('@reader.books')))
+  expect(follower.lastIndex).toBe(2)
 })
