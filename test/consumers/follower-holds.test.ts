@@ -1,3 +1,4 @@
+import { AsyncLocalStorage } from 'node:async_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { firstValueFrom } from 'rxjs'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
@@ -220,20 +221,25 @@ test('the hold is renewed only while the consumer runs', async () => {
   const { follow, marks } = await setUp()
   const { setTimer } = systemClock
   const renewals = new Set<() => void>()
+  // The files of this tier share a process, so a timer that another one has left can be set again meanwhile.
+  const thisTest = new AsyncLocalStorage<true>()
   using _ = vi.spyOn(systemClock, 'setTimer').mockImplementation((callback, delayMs, options) => {
-    if (delayMs !== 60_000) return setTimer(callback, delayMs, options)
+    if (delayMs !== 60_000 || !thisTest.getStore()) return setTimer(callback, delayMs, options)
     renewals.add(callback)
     return () => renewals.delete(callback)
   })
   const consumer = (await follow()).consumer('books', { directory: '/books' })
-  const running = consumer.run(() => undefined)
+  const running = thisTest.run(true, () => consumer.run(() => undefined))
   await until(() => marks().length === 1 && marks()[0]!.includes('.1.1.'))
 
   const later = Date.now() + 2 * HOUR_MS
   using _now = vi.spyOn(Date, 'now').mockReturnValue(later)
-  for (const renew of [...renewals]) renew()
+  // The consumer's stall timer has the same delay, and nobody cancels a timer that has fired.
+  const due = [...renewals]
+  renewals.clear()
+  for (const callback of due) thisTest.run(true, callback)
   await until(() => marks().every(mark => Number(mark.split('.').at(-1)) > later))
-  await consumer.stop()
+  await thisTest.run(true, () => consumer.stop())
   await running
   expect([marks().length, renewals.size]).toEqual([1, 0])
 })
