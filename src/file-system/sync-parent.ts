@@ -61,7 +61,12 @@ async function createAndSync(fs: FileSystem, path: string): Promise<void> {
   if ((await fs.stat(path)) !== undefined) return syncParentDirectory(fs, path).catch(ignoreCannotSync)
 
   await makeDirectory(fs, parent)
-  const syncName = prepareDirectorySync(fs, parent)
+  await createDirectoryDurably(fs, path)
+}
+
+/** Creates a directory whose parent is durable, and syncs its name. */
+export async function createDirectoryDurably(fs: FileSystem, path: string): Promise<void> {
+  const syncName = prepareDirectorySync(fs, dirname(path))
   // Another process may have created it concurrently.
   await fs.createDirectory(path).catch(ignoreExisting)
   try {
