@@ -92,7 +92,7 @@ function open(fs: SimulatedFileSystem, policy?: PolicyName): Promise<Wal<string>
 }
 
 async function listFiles(fs: SimulatedFileSystem): Promise<string[]> {
-  const names = await fs.list(DIRECTORY)
+  const names = (await fs.list(DIRECTORY)).filter(name => name !== 'consumers')
   return names.map(name => `${DIRECTORY}/${name}`).sort()
 }
 
